@@ -80,9 +80,19 @@ func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 	return st
 }
 
+// A trashFinder leads from a synthetic .dc back into the cluster filesystem.
+type trashFinder interface {
+	LookupTrash(cancel <-chan struct{}, h *fuse.InHeader, key string, out *fuse.EntryOut) (_ fuse.Status, answered bool)
+}
+
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if name == ".dc" && d.control != nil && d.of(h.NodeId) == d.data {
 		return d.synth.Enter(cancel, h, d.control(h.NodeId), out)
+	}
+	if data, ok := d.data.(trashFinder); ok && name == "trash" {
+		if st, answered := data.LookupTrash(cancel, h, d.synth.Key(h.NodeId), out); answered {
+			return st
+		}
 	}
 	if h.NodeId != synth.RootID || name != dataName || d.data == nil {
 		return instead(d.of(h.NodeId).Lookup(cancel, h, name, out), fuse.EIO)

@@ -27,6 +27,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if st != fuse.OK {
 		return st
 	}
+	f.trash.note(a)
 	if keeps && a.IsDir() {
 		a.Mtime = f.kernel.checkListing(a)
 	}

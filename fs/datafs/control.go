@@ -16,9 +16,12 @@ import (
 	"missingos/srv/dc/file"
 )
 
+// controlKey is the format of the key of a directory's .dc.
+const controlKey = "data/%d/.dc"
+
 // Control is the hidden .dc of a directory. Hand it to fs.Mount as Config.DataControl.
 func (f *FS) Control(node uint64) synth.Dir {
-	dir, key := file.Ino(node), fmt.Sprintf("data/%d/.dc", node)
+	dir, key := file.Ino(node), fmt.Sprintf(controlKey, node)
 	children := []synth.Named{
 		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
@@ -31,7 +34,8 @@ func (f *FS) Control(node uint64) synth.Dir {
 		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
 		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
 	}
-	return synth.Static(key, children...)
+	trash := trashLink{key + "/" + trashName, f, dir}
+	return controlDir{synth.Static(key, append(children, synth.Named{Name: trashName, Node: trash})...), trash}
 }
 
 // caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
@@ -99,6 +103,9 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {
+		return err
+	}
+	if ctx, err = f.discarding(ctx, dir, dir); err != nil {
 		return err
 	}
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)

@@ -78,6 +78,7 @@ type shared struct {
 	kernels    kernelCaches
 	started    time.Time
 	misses     missedNames
+	trash      trashUse
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64

@@ -45,6 +45,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.status(ctx, err)
 	}
 	f.failed.Store(0)
+	f.trash.note(a)
 	n := f.open(a.Ino)
 	if n != nil {
 		if a, err = n.settled(ctx, a); err != nil {
@@ -155,7 +156,7 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	}
 	ctx, change := f.kernel.changeName(ctx, file.Ino(h.NodeId), name)
 	defer change.end(&st)
-	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
+	gone, err := f.unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
 }
@@ -196,6 +197,9 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	err = f.syncReplacing(ctx, dir, name, newDir, newName)
 	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
 		err = f.syncReplacing(ctx, newDir, newName, dir, name)
+	}
+	if err == nil && in.Flags&(unix.RENAME_EXCHANGE|unix.RENAME_NOREPLACE) == 0 {
+		ctx, err = f.discarding(ctx, newDir, dir)
 	}
 	if err != nil {
 		return f.status(ctx, err)

@@ -189,6 +189,9 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
+		for errors.Is(err, dc.NoSpace) && d.AwaitTrash(ctx, began) {
+			l, err = d.place(ctx, b)
+		}
 		return err
 	})
 	l.WrittenMs = began

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -160,6 +161,11 @@ func (x *crossing) lack(ctx context.Context) (lack *data.Lack, err error) {
 }
 
 func (x *crossing) borrow(ctx context.Context, lack *data.Lack) error {
+	for _, name := range lack.Names {
+		if !slices.ContainsFunc(x.names, func(n []byte) bool { return bytes.Equal(n, name) }) {
+			x.names = append(x.names, name)
+		}
+	}
 	if lack.Name != nil {
 		x.names = append(x.names, lack.Name)
 	}
@@ -167,7 +173,7 @@ func (x *crossing) borrow(ctx context.Context, lack *data.Lack) error {
 		return errTaken
 	}
 	l := &command.DataLend{Id: rand.Uint64(), Home: x.home, Round: x.c.Round, Ino: uint64(lack.Ino), Names: x.names}
-	if more := len(x.c.Loans) - singleLoans; more >= 0 {
+	if more := len(x.c.Loans) - singleLoans; more >= 0 && lack.Names == nil {
 		l.Above = 4 << min(more, 8)
 	}
 	limit, m := askTimeout, x.c.GetMake()

@@ -40,6 +40,7 @@ type term struct {
 	locks   *locks
 	planner *planner // nil: nobody plans
 	load    load
+	trash   trashState
 	worn    wornFiles
 	holders holders
 
@@ -88,6 +89,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		beside.Go(func() { t.care.run(ctx) })
 	}
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
+	beside.Go(func() { s.tendTrash(ctx, r, t) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
 	if s.cfg.Compact.Blocks != nil {

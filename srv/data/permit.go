@@ -194,7 +194,11 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		} else if err != nil {
 			return "", err
 		}
-		name := path.Join(at.path, c.access.Name)
+		name, exact := file.OriginalPath(path.Join(at.path, c.access.Name))
+		if !exact && !free {
+			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
+				"the trash has shortened its name, so the policy cannot be checked")
+		}
 		if c.reserved(at.path) || c.reserved(name) {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
 				"/dc/%s is closed to workers; use /dc/jobs and /dc/log", jobsPath)

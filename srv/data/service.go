@@ -235,7 +235,7 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 	if err := s.beforeChange(ctx, r, h, c); err != nil {
 		return nil, err
 	}
-	res, err := s.across(ctx, r, h, c, rpc.RequestID(h))
+	res, err := s.withRoom(ctx, r, h, c)
 	if err != nil {
 		return nil, err
 	}
@@ -276,7 +276,7 @@ func frees(c *command.DataCommand) bool {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
 		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
-		*command.DataCommand_Planner:
+		*command.DataCommand_Planner, *command.DataCommand_Expire:
 		return true
 	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true
@@ -318,6 +318,7 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
+		Trash: in.Trash, IsTrash: data.IsTrash(in),
 		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
 	}
 }

@@ -101,6 +101,8 @@ type DataAttr struct {
 	Btime         int64                  `protobuf:"fixed64,12,opt,name=btime,proto3" json:"btime,omitempty"`
 	Parent        uint64                 `protobuf:"varint,13,opt,name=parent,proto3" json:"parent,omitempty"`
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
+	Trash         uint64                 `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"` // a directory's own
+	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
 	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`          // has access control lists
 	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`    // has extended attributes
 	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"` // a directory's own
@@ -234,6 +236,20 @@ func (x *DataAttr) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *DataAttr) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataAttr) GetIsTrash() bool {
+	if x != nil {
+		return x.IsTrash
+	}
+	return false
 }
 
 func (x *DataAttr) GetAcl() bool {
@@ -1828,7 +1844,8 @@ func (x *DataSetXattrRequest) GetFlags() uint32 {
 type DataSpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Slots         bool                   `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"` // count the inodes of each slot
+	Slots         bool                   `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                        // count the inodes of each slot
+	WantRoom      bool                   `protobuf:"varint,60,opt,name=want_room,json=wantRoom,proto3" json:"want_room,omitempty"` // a write has found the disks full
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1877,19 +1894,27 @@ func (x *DataSpaceRequest) GetSlots() bool {
 	return false
 }
 
+func (x *DataSpaceRequest) GetWantRoom() bool {
+	if x != nil {
+		return x.WantRoom
+	}
+	return false
+}
+
 type DataSpaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Used          int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                            // over which it spreads directories; no group knows of more than data/0. 0 means 1
-	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                 // which directories those are
-	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                              // of its inodes to changes in other groups
-	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                             // what it knows of slots that are not, or were not always, where they began
-	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                        // how many slots have left it
-	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                             // what it is doing about one that leaves
-	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                               // if asked for
-	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                              // calls a second, lately
-	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"` // of data/0
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                                     // over which it spreads directories; no group knows of more than data/0. 0 means 1
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                          // which directories those are
+	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                                       // of its inodes to changes in other groups
+	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                                      // what it knows of slots that are not, or were not always, where they began
+	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                                 // how many slots have left it
+	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                                      // what it is doing about one that leaves
+	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                                        // if asked for
+	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                                       // calls a second, lately
+	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"`          // of data/0
+	EmptyingTrash bool                   `protobuf:"varint,60,opt,name=emptying_trash,json=emptyingTrash,proto3" json:"emptying_trash,omitempty"` // with want_room: it may help to wait
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1997,6 +2022,13 @@ func (x *DataSpaceReply) GetLoad() float64 {
 func (x *DataSpaceReply) GetPlannerOff() bool {
 	if x != nil {
 		return x.PlannerOff
+	}
+	return false
+}
+
+func (x *DataSpaceReply) GetEmptyingTrash() bool {
+	if x != nil {
+		return x.EmptyingTrash
 	}
 	return false
 }
@@ -3420,6 +3452,83 @@ func (x *DataLinkRequest) GetNow() int64 {
 	return 0
 }
 
+// DataDiscard is file.Discard.
+type DataDiscard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tree          uint64                 `protobuf:"varint,1,opt,name=tree,proto3" json:"tree,omitempty"`
+	Trash         uint64                 `protobuf:"varint,2,opt,name=trash,proto3" json:"trash,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,3,opt,name=remover,proto3" json:"remover,omitempty"`
+	Final         bool                   `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
+	Restoring     bool                   `protobuf:"varint,5,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiscard) Reset() {
+	*x = DataDiscard{}
+	mi := &file_data_service_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiscard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiscard) ProtoMessage() {}
+
+func (x *DataDiscard) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
+func (*DataDiscard) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *DataDiscard) GetTree() uint64 {
+	if x != nil {
+		return x.Tree
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+func (x *DataDiscard) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
 type DataUnlinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3427,13 +3536,14 @@ type DataUnlinkRequest struct {
 	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
 	Now           int64                  `protobuf:"fixed64,5,opt,name=now,proto3" json:"now,omitempty"`
+	Discard       *DataDiscard           `protobuf:"bytes,60,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3555,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3568,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3496,6 +3606,13 @@ func (x *DataUnlinkRequest) GetNow() int64 {
 	return 0
 }
 
+func (x *DataUnlinkRequest) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
 type DataRenameRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3505,13 +3622,14 @@ type DataRenameRequest struct {
 	NewName       []byte                 `protobuf:"bytes,5,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
 	Flags         uint32                 `protobuf:"varint,6,opt,name=flags,proto3" json:"flags,omitempty"`
 	Now           int64                  `protobuf:"fixed64,7,opt,name=now,proto3" json:"now,omitempty"`
+	Discard       *DataDiscard           `protobuf:"bytes,60,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3641,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3654,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3588,6 +3706,13 @@ func (x *DataRenameRequest) GetNow() int64 {
 	return 0
 }
 
+func (x *DataRenameRequest) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
 type DataSetAttrRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3607,7 +3732,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3744,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3757,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3723,7 +3848,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3860,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3873,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3784,7 +3909,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3921,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3934,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3863,7 +3988,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4000,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4013,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4011,7 +4136,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4148,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4161,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4107,7 +4232,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +4244,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +4257,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4224,7 +4349,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4361,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4374,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4289,7 +4414,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4426,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4439,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4334,7 +4459,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4471,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4484,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4388,7 +4513,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4525,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4538,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4454,7 +4579,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4591,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4604,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -4506,7 +4631,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4643,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4656,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -4559,7 +4684,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4571,7 +4696,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4584,7 +4709,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4618,7 +4743,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4755,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4768,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4669,7 +4794,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4806,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4819,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4714,7 +4839,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4851,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4864,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4766,7 +4891,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +4903,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +4916,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4816,7 +4941,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +4953,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +4966,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 type DataCareRequest struct {
@@ -4854,7 +4979,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +4991,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +5004,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4925,7 +5050,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5062,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5075,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5110,7 +5235,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5247,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5260,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5167,7 +5292,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5179,7 +5304,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5192,7 +5317,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5257,7 +5382,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5269,7 +5394,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5282,7 +5407,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5331,7 +5456,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5468,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5481,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5392,7 +5517,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5529,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5542,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5466,7 +5591,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5603,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5616,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5583,7 +5708,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5720,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5733,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5703,7 +5828,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +5840,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +5853,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5797,7 +5922,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5809,7 +5934,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5822,7 +5947,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5899,7 +6024,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6036,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6049,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5958,7 +6083,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +6095,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +6108,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6012,7 +6137,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6024,7 +6149,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6037,7 +6162,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6084,7 +6209,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6096,7 +6221,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6109,7 +6234,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6177,7 +6302,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6189,7 +6314,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6202,7 +6327,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6228,7 +6353,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6240,7 +6365,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6253,7 +6378,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6315,7 +6440,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6327,7 +6452,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6340,7 +6465,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6367,7 +6492,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6379,7 +6504,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6392,7 +6517,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6417,7 +6542,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6554,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6567,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 type BlockSyncRequest struct {
@@ -6454,7 +6579,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6466,7 +6591,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6479,7 +6604,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6497,7 +6622,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6634,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6647,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 type BlockSpaceRequest struct {
@@ -6534,7 +6659,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6546,7 +6671,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6559,7 +6684,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6581,7 +6706,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6718,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6731,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6647,7 +6772,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6659,7 +6784,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6672,7 +6797,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6698,7 +6823,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6710,7 +6835,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6723,7 +6848,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6743,7 +6868,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +6880,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +6893,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6796,7 +6921,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6808,7 +6933,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,7 +6946,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6854,7 +6979,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6866,7 +6991,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6879,7 +7004,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6899,7 +7024,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7036,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7049,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6951,7 +7076,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6963,7 +7088,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6976,7 +7101,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7002,7 +7127,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7014,7 +7139,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7027,7 +7152,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7048,7 +7173,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7185,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7198,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7107,7 +7232,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7119,7 +7244,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7132,7 +7257,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7158,7 +7283,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7170,7 +7295,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7183,7 +7308,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7202,7 +7327,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7214,7 +7339,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7227,7 +7352,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7252,7 +7377,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7264,7 +7389,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7277,7 +7402,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -7338,7 +7463,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +7475,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +7488,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -7382,7 +7507,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7394,7 +7519,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7407,7 +7532,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -7421,7 +7546,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x14data_writeback.proto\x1a\trpc.proto\"\x95\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7437,7 +7562,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05ctime\x18\v \x01(\x10R\x05ctime\x12\x14\n" +
 	"\x05btime\x18\f \x01(\x10R\x05btime\x12\x16\n" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
-	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x10\n" +
+	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x14\n" +
+	"\x05trash\x18< \x01(\x04R\x05trash\x12\x19\n" +
+	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
 	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\"\xa1\x02\n" +
@@ -7565,10 +7692,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
-	"\x05flags\x18\x05 \x01(\rR\x05flags\"O\n" +
+	"\x05flags\x18\x05 \x01(\rR\x05flags\"l\n" +
 	"\x10DataSpaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05slots\x18\x02 \x01(\bR\x05slots\"\xba\x02\n" +
+	"\x05slots\x18\x02 \x01(\bR\x05slots\x12\x1b\n" +
+	"\twant_room\x18< \x01(\bR\bwantRoom\"\xe1\x02\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
@@ -7582,7 +7710,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04load\x18\n" +
 	" \x01(\x01R\x04load\x12\x1f\n" +
 	"\vplanner_off\x18\v \x01(\bR\n" +
-	"plannerOff\"J\n" +
+	"plannerOff\x12%\n" +
+	"\x0eemptying_trash\x18< \x01(\bR\remptyingTrash\"J\n" +
 	"\bDataSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
@@ -7687,13 +7816,20 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x03 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\fR\x04name\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x10R\x03now\"\x8a\x01\n" +
+	"\x03now\x18\x05 \x01(\x10R\x03now\"\x85\x01\n" +
+	"\vDataDiscard\x12\x12\n" +
+	"\x04tree\x18\x01 \x01(\x04R\x04tree\x12\x14\n" +
+	"\x05trash\x18\x02 \x01(\x04R\x05trash\x12\x18\n" +
+	"\aremover\x18\x03 \x01(\x06R\aremover\x12\x14\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\x12\x1c\n" +
+	"\trestoring\x18\x05 \x01(\bR\trestoring\"\xb8\x01\n" +
 	"\x11DataUnlinkRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x10\n" +
 	"\x03dir\x18\x04 \x01(\bR\x03dir\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x10R\x03now\"\xc8\x01\n" +
+	"\x03now\x18\x05 \x01(\x10R\x03now\x12,\n" +
+	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xf6\x01\n" +
 	"\x11DataRenameRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -7702,7 +7838,8 @@ const file_data_service_proto_rawDesc = "" +
 	"new_parent\x18\x04 \x01(\x04R\tnewParent\x12\x19\n" +
 	"\bnew_name\x18\x05 \x01(\fR\anewName\x12\x14\n" +
 	"\x05flags\x18\x06 \x01(\rR\x05flags\x12\x10\n" +
-	"\x03now\x18\a \x01(\x10R\x03now\"\xdc\x02\n" +
+	"\x03now\x18\a \x01(\x10R\x03now\x12,\n" +
+	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xdc\x02\n" +
 	"\x12DataSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x17\n" +
@@ -8096,7 +8233,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -8147,289 +8284,292 @@ var file_data_service_proto_goTypes = []any{
 	(*DataPathReply)(nil),             // 46: dc.v1.DataPathReply
 	(*DataMakeRequest)(nil),           // 47: dc.v1.DataMakeRequest
 	(*DataLinkRequest)(nil),           // 48: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),         // 49: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 50: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 51: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 52: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 53: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 54: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 55: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 56: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 57: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 58: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 59: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 60: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 61: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 62: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 63: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 64: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 65: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 66: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 67: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 68: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 69: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 70: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 71: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 72: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 73: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 74: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 75: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 76: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 77: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 78: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 79: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 80: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 81: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 82: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 83: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 84: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 85: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 86: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 87: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 88: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 89: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 90: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 91: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 92: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 93: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 94: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 95: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 96: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 97: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 98: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 99: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 100: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 101: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 102: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 103: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 104: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 105: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 106: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 107: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 108: dc.v1.DataSettings
-	(*Header)(nil),                    // 109: dc.v1.Header
-	(*DataConfigureRequest)(nil),      // 110: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 111: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 112: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 113: dc.v1.DataWriteBackRequest
-	(*DataDelegateReply)(nil),         // 114: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 115: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 116: dc.v1.DataWriteBackReply
+	(*DataDiscard)(nil),               // 49: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 50: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 51: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 52: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 53: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 54: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 55: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 56: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 57: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 58: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 59: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 60: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 61: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 62: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 63: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 64: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 65: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 66: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 67: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 68: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 69: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 70: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 71: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 72: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 73: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 74: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 75: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 76: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 77: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 78: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 79: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 80: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 81: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 82: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 83: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 84: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 85: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 86: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 87: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 88: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 89: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 90: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 91: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 92: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 93: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 94: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 95: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 96: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 97: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 98: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 99: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 100: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 101: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 102: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 103: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 104: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 105: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 106: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 107: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 108: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 109: dc.v1.DataSettings
+	(*Header)(nil),                    // 110: dc.v1.Header
+	(*DataConfigureRequest)(nil),      // 111: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 112: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 113: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 114: dc.v1.DataWriteBackRequest
+	(*DataDelegateReply)(nil),         // 115: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 116: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 117: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	108, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	109, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	109, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	110, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	109, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	109, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	110, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	110, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	109, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	109, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	109, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	109, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	110, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	110, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	110, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	110, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	109, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	110, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 21: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	109, // 22: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	109, // 23: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	109, // 24: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	110, // 22: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	110, // 23: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	110, // 24: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	27,  // 25: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	28,  // 26: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	109, // 27: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	110, // 27: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	109, // 29: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	109, // 30: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	109, // 31: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	109, // 32: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	109, // 33: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	109, // 34: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	110, // 29: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	110, // 30: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	110, // 31: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	110, // 32: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	110, // 33: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	110, // 34: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	41,  // 35: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	43,  // 36: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	41,  // 37: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	109, // 38: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	109, // 39: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	109, // 40: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	109, // 41: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	109, // 42: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	109, // 43: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	109, // 44: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	52,  // 45: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	53,  // 46: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	109, // 47: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	52,  // 48: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	109, // 49: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	109, // 50: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	109, // 51: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	109, // 52: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	109, // 53: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	65,  // 54: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	109, // 55: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	67,  // 56: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	109, // 57: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	71,  // 58: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	72,  // 59: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	32,  // 60: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	109, // 61: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	75,  // 62: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	109, // 63: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 64: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	76,  // 65: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	76,  // 66: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	76,  // 67: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	109, // 68: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 69: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	109, // 70: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 71: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	76,  // 72: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	109, // 73: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	109, // 74: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	109, // 75: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	109, // 76: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	109, // 77: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	109, // 78: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	109, // 79: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	96,  // 80: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	98,  // 81: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	109, // 82: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	109, // 83: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	109, // 84: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	109, // 85: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 86: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 87: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 88: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 89: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 90: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	42,  // 91: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 92: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	21,  // 93: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 94: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	25,  // 95: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	47,  // 96: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	48,  // 97: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	49,  // 98: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	49,  // 99: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	50,  // 100: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	51,  // 101: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	54,  // 102: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	55,  // 103: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	56,  // 104: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	24,  // 105: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	21,  // 106: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	57,  // 107: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	59,  // 108: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	61,  // 109: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	63,  // 110: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	66,  // 111: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	69,  // 112: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 113: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 114: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 115: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	73,  // 116: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	77,  // 117: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	77,  // 118: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	77,  // 119: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	79,  // 120: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	81,  // 121: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	35,  // 122: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	37,  // 123: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	33,  // 124: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	29,  // 125: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	31,  // 126: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	39,  // 127: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	45,  // 128: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	105, // 129: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 130: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	110, // 131: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	111, // 132: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	112, // 133: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	113, // 134: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	83,  // 135: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	83,  // 136: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	85,  // 137: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	85,  // 138: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	87,  // 139: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	89,  // 140: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	91,  // 141: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	93,  // 142: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	95,  // 143: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	99,  // 144: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	101, // 145: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	103, // 146: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 147: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 148: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 149: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 150: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 151: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	44,  // 152: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	20,  // 153: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	22,  // 154: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	23,  // 155: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	26,  // 156: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 157: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 158: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 159: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 160: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 161: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 162: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 163: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 164: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 165: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 166: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 167: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	58,  // 168: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	60,  // 169: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	62,  // 170: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	64,  // 171: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	68,  // 172: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	70,  // 173: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 174: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 175: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 176: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	74,  // 177: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	78,  // 178: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	78,  // 179: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	78,  // 180: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	80,  // 181: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	82,  // 182: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	36,  // 183: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	38,  // 184: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	34,  // 185: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	30,  // 186: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	32,  // 187: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	40,  // 188: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	46,  // 189: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	106, // 190: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	107, // 191: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	2,   // 192: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	114, // 193: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	115, // 194: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	116, // 195: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	84,  // 196: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	84,  // 197: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	86,  // 198: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	86,  // 199: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	88,  // 200: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	90,  // 201: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	92,  // 202: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	94,  // 203: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	97,  // 204: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	100, // 205: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	102, // 206: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	104, // 207: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	147, // [147:208] is the sub-list for method output_type
-	86,  // [86:147] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	110, // 38: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	110, // 39: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	110, // 40: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	110, // 41: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	49,  // 42: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	110, // 43: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	49,  // 44: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	110, // 45: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	110, // 46: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	53,  // 47: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	54,  // 48: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	110, // 49: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	53,  // 50: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	110, // 51: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	110, // 52: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	110, // 53: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	110, // 54: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	110, // 55: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	66,  // 56: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	110, // 57: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	68,  // 58: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	110, // 59: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	72,  // 60: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	73,  // 61: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	32,  // 62: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	110, // 63: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	76,  // 64: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	110, // 65: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 66: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	77,  // 67: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	77,  // 68: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	77,  // 69: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	110, // 70: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	77,  // 71: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	110, // 72: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	77,  // 73: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	77,  // 74: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	110, // 75: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	110, // 76: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	110, // 77: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	110, // 78: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	110, // 79: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	110, // 80: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	110, // 81: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	97,  // 82: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	99,  // 83: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	110, // 84: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	110, // 85: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	110, // 86: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	110, // 87: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 88: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 89: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 90: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 91: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 92: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	42,  // 93: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	12,  // 94: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	21,  // 95: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 96: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	25,  // 97: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	47,  // 98: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	48,  // 99: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	50,  // 100: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	50,  // 101: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	51,  // 102: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	52,  // 103: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	55,  // 104: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	56,  // 105: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	57,  // 106: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	24,  // 107: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	21,  // 108: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	58,  // 109: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	60,  // 110: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	62,  // 111: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	64,  // 112: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	67,  // 113: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	70,  // 114: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 115: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 116: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 117: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	74,  // 118: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	78,  // 119: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	78,  // 120: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	78,  // 121: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	80,  // 122: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	82,  // 123: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	35,  // 124: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	37,  // 125: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	33,  // 126: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	29,  // 127: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	31,  // 128: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	39,  // 129: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	45,  // 130: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	106, // 131: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 132: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	111, // 133: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	112, // 134: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	113, // 135: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	114, // 136: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	84,  // 137: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	84,  // 138: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	86,  // 139: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	86,  // 140: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	88,  // 141: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	90,  // 142: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	92,  // 143: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	94,  // 144: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	96,  // 145: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	100, // 146: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	102, // 147: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	104, // 148: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 149: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 150: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 151: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 152: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 153: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	44,  // 154: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	20,  // 155: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	22,  // 156: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	23,  // 157: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	26,  // 158: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 159: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 160: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 161: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 162: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 163: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 164: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 165: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 166: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 167: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 168: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 169: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	59,  // 170: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	61,  // 171: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	63,  // 172: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	65,  // 173: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	69,  // 174: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	71,  // 175: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 176: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 177: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 178: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	75,  // 179: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	79,  // 180: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	79,  // 181: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	79,  // 182: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	81,  // 183: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	83,  // 184: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	36,  // 185: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	38,  // 186: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	34,  // 187: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	30,  // 188: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	32,  // 189: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	40,  // 190: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	46,  // 191: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	107, // 192: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	108, // 193: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	2,   // 194: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	115, // 195: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	116, // 196: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	117, // 197: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	85,  // 198: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	85,  // 199: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	87,  // 200: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	87,  // 201: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	89,  // 202: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	91,  // 203: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	93,  // 204: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	95,  // 205: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	98,  // 206: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	101, // 207: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	103, // 208: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	105, // 209: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	149, // [149:210] is the sub-list for method output_type
+	88,  // [88:149] is the sub-list for method input_type
+	88,  // [88:88] is the sub-list for extension type_name
+	88,  // [88:88] is the sub-list for extension extendee
+	0,   // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8441,15 +8581,15 @@ func file_data_service_proto_init() {
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[30].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[46].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[50].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[53].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[51].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[54].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   107,
+			NumMessages:   108,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -79,7 +79,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45, 0}
+	return file_data_proto_rawDescGZIP(), []int{48, 0}
 }
 
 type DataArrive_Step int32
@@ -131,7 +131,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46, 0}
+	return file_data_proto_rawDescGZIP(), []int{49, 0}
 }
 
 type DataCommand struct {
@@ -146,6 +146,9 @@ type DataCommand struct {
 	// Version 5: what other groups have lent for this command, and the round of this group in which they were asked.
 	Loans []*DataLoan `protobuf:"bytes,5,rep,name=loans,proto3" json:"loans,omitempty"`
 	Round uint64      `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
+	// Version 8, of an unlink or a rename: where the name goes. In a batch, new directories are numbered from trash_seq.
+	Discard  *DataDiscard `protobuf:"bytes,63,opt,name=discard,proto3" json:"discard,omitempty"`
+	TrashSeq uint64       `protobuf:"varint,64,opt,name=trash_seq,json=trashSeq,proto3" json:"trash_seq,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*DataCommand_Make
@@ -174,6 +177,7 @@ type DataCommand struct {
 	//	*DataCommand_Arrive
 	//	*DataCommand_Planner
 	//	*DataCommand_Compact
+	//	*DataCommand_Expire
 	//	*DataCommand_Configure
 	//	*DataCommand_Delegate
 	//	*DataCommand_Batch
@@ -251,6 +255,20 @@ func (x *DataCommand) GetLoans() []*DataLoan {
 func (x *DataCommand) GetRound() uint64 {
 	if x != nil {
 		return x.Round
+	}
+	return 0
+}
+
+func (x *DataCommand) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
+func (x *DataCommand) GetTrashSeq() uint64 {
+	if x != nil {
+		return x.TrashSeq
 	}
 	return 0
 }
@@ -496,6 +514,15 @@ func (x *DataCommand) GetCompact() *DataCompact {
 	return nil
 }
 
+func (x *DataCommand) GetExpire() *DataExpire {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Expire); ok {
+			return x.Expire
+		}
+	}
+	return nil
+}
+
 func (x *DataCommand) GetConfigure() *DataConfigure {
 	if x != nil {
 		if x, ok := x.Op.(*DataCommand_Configure); ok {
@@ -641,8 +668,12 @@ type DataCommand_Compact struct {
 	Compact *DataCompact `protobuf:"bytes,90,opt,name=compact,proto3,oneof"` // version 7
 }
 
-type DataCommand_Configure struct {
+type DataCommand_Expire struct {
 	// Version 8 from here, which is format 0.12.
+	Expire *DataExpire `protobuf:"bytes,62,opt,name=expire,proto3,oneof"`
+}
+
+type DataCommand_Configure struct {
 	Configure *DataConfigure `protobuf:"bytes,100,opt,name=configure,proto3,oneof"`
 }
 
@@ -709,6 +740,8 @@ func (*DataCommand_Arrive) isDataCommand_Op() {}
 func (*DataCommand_Planner) isDataCommand_Op() {}
 
 func (*DataCommand_Compact) isDataCommand_Op() {}
+
+func (*DataCommand_Expire) isDataCommand_Op() {}
 
 func (*DataCommand_Configure) isDataCommand_Op() {}
 
@@ -1220,6 +1253,7 @@ type DataCaller struct {
 	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
 	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	TrashEntry    uint64                 `protobuf:"varint,60,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"` // only while that entry expires: the modes of its mirrors do not count
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1273,6 +1307,13 @@ func (x *DataCaller) GetGroups() []uint32 {
 		return x.Groups
 	}
 	return nil
+}
+
+func (x *DataCaller) GetTrashEntry() uint64 {
+	if x != nil {
+		return x.TrashEntry
+	}
+	return 0
 }
 
 // DataMake creates a file, directory, symlink or device. Without exclusive an existing name is the answer.
@@ -1624,6 +1665,221 @@ func (x *DataPrune) GetWithin() uint64 {
 	return 0
 }
 
+// DataDiscard is file.Discard.
+type DataDiscard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tree          uint64                 `protobuf:"varint,1,opt,name=tree,proto3" json:"tree,omitempty"`
+	Trash         uint64                 `protobuf:"varint,2,opt,name=trash,proto3" json:"trash,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,3,opt,name=remover,proto3" json:"remover,omitempty"`
+	Final         bool                   `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
+	Restoring     bool                   `protobuf:"varint,5,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiscard) Reset() {
+	*x = DataDiscard{}
+	mi := &file_data_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiscard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiscard) ProtoMessage() {}
+
+func (x *DataDiscard) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
+func (*DataDiscard) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *DataDiscard) GetTree() uint64 {
+	if x != nil {
+		return x.Tree
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+func (x *DataDiscard) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
+// DataExpire deletes an entry of a trash, if it is still of that inode and time, and an abandoned trash that is empty.
+type DataExpire struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Trash         uint64                 `protobuf:"varint,1,opt,name=trash,proto3" json:"trash,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
+	Removed       int64                  `protobuf:"fixed64,4,opt,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataExpire) Reset() {
+	*x = DataExpire{}
+	mi := &file_data_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataExpire) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataExpire) ProtoMessage() {}
+
+func (x *DataExpire) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataExpire.ProtoReflect.Descriptor instead.
+func (*DataExpire) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DataExpire) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataExpire) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataExpire) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataExpire) GetRemoved() int64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+// DataOpenEntry is an entry of a trash that takes a remover's further names until a time.
+type DataOpenEntry struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remover       uint64                 `protobuf:"fixed64,1,opt,name=remover,proto3" json:"remover,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // before any date was appended
+	Until         int64                  `protobuf:"fixed64,4,opt,name=until,proto3" json:"until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataOpenEntry) Reset() {
+	*x = DataOpenEntry{}
+	mi := &file_data_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataOpenEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataOpenEntry) ProtoMessage() {}
+
+func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataOpenEntry.ProtoReflect.Descriptor instead.
+func (*DataOpenEntry) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *DataOpenEntry) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataOpenEntry) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataOpenEntry) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataOpenEntry) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
 // DataName is an entry of a directory.
 type DataName struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1637,7 +1893,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1905,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1918,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -1707,7 +1963,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1975,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1988,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -1794,7 +2050,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +2062,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +2075,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -1896,7 +2152,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2164,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2177,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -1957,7 +2213,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2225,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2238,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2032,7 +2288,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2300,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2313,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -2148,7 +2404,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2416,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2429,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -2201,7 +2457,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2213,7 +2469,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2226,7 +2482,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -2255,7 +2511,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2523,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2536,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -2317,7 +2573,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2585,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2598,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -2392,7 +2648,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2660,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2673,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -2458,7 +2714,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2726,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2739,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -2510,7 +2766,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2778,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2791,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -2562,7 +2818,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2574,7 +2830,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2587,7 +2843,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -2642,7 +2898,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2910,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2923,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -2687,7 +2943,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2955,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2968,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -2741,7 +2997,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +3009,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +3022,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -2795,7 +3051,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +3063,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +3076,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -2868,7 +3124,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +3136,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +3149,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -2954,7 +3210,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3222,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3235,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -2994,7 +3250,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3006,7 +3262,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3019,7 +3275,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -3056,7 +3312,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3068,7 +3324,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3081,7 +3337,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -3123,7 +3379,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3135,7 +3391,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3148,7 +3404,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -3181,7 +3437,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3193,7 +3449,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3206,7 +3462,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -3275,7 +3531,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3543,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3556,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -3370,7 +3626,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3638,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3651,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -3431,7 +3687,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3443,7 +3699,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3456,7 +3712,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -3491,7 +3747,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3759,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3772,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -3543,7 +3799,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3555,7 +3811,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3568,7 +3824,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -3595,7 +3851,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3863,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3876,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -3691,7 +3947,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +3959,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +3972,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -3753,7 +4009,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3765,7 +4021,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3778,7 +4034,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -3826,7 +4082,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +4094,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +4107,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3920,7 +4176,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3932,7 +4188,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3945,7 +4201,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3987,7 +4243,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4255,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4268,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -4151,20 +4407,24 @@ type DataInode struct {
 	XattrBytes uint32                 `protobuf:"varint,19,opt,name=xattr_bytes,json=xattrBytes,proto3" json:"xattr_bytes,omitempty"` // names with their NULs; 0 means no attributes
 	Extents    uint64                 `protobuf:"varint,20,opt,name=extents,proto3" json:"extents,omitempty"`
 	// Access control lists as setxattr(2) takes them. acl is there only if it says more than mode.
-	Acl           []byte        `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
-	DefaultAcl    []byte        `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
-	Linkable      bool          `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`      // made without a name, and may get one
-	Listed        bool          `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`          // in answers, which have no lists: it has some
-	Capability    bool          `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`  // has the attribute security.capability
-	Settings      *DataSettings `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
-	Delegation    uint64        `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
+	Acl           []byte           `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
+	DefaultAcl    []byte           `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
+	Trash         uint64           `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
+	TrashAgeNs    int64            `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
+	TrashEntry    uint64           `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
+	OpenEntries   []*DataOpenEntry `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
+	Linkable      bool             `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
+	Listed        bool             `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
+	Capability    bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
+	Settings      *DataSettings    `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                          // of a directory
+	Delegation    uint64           `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                    // means nothing once that has ended
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4176,7 +4436,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4189,7 +4449,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -4346,6 +4606,34 @@ func (x *DataInode) GetDefaultAcl() []byte {
 	return nil
 }
 
+func (x *DataInode) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataInode) GetTrashAgeNs() int64 {
+	if x != nil {
+		return x.TrashAgeNs
+	}
+	return 0
+}
+
+func (x *DataInode) GetTrashEntry() uint64 {
+	if x != nil {
+		return x.TrashEntry
+	}
+	return 0
+}
+
+func (x *DataInode) GetOpenEntries() []*DataOpenEntry {
+	if x != nil {
+		return x.OpenEntries
+	}
+	return nil
+}
+
 func (x *DataInode) GetLinkable() bool {
 	if x != nil {
 		return x.Linkable
@@ -4382,16 +4670,19 @@ func (x *DataInode) GetDelegation() uint64 {
 }
 
 type DataDentry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	Type          uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ino   uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Type  uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	// Only of the entries of a trash.
+	Removed       int64       `protobuf:"fixed64,60,opt,name=removed,proto3" json:"removed,omitempty"`
+	Remover       *DataCaller `protobuf:"bytes,61,opt,name=remover,proto3" json:"remover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4403,7 +4694,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4416,7 +4707,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -4433,6 +4724,20 @@ func (x *DataDentry) GetType() uint32 {
 	return 0
 }
 
+func (x *DataDentry) GetRemoved() int64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+func (x *DataDentry) GetRemover() *DataCaller {
+	if x != nil {
+		return x.Remover
+	}
+	return nil
+}
+
 // DataRemoval is the stored progress of the removal of a tree.
 type DataRemoval struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4447,7 +4752,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4459,7 +4764,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4472,7 +4777,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -4521,7 +4826,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4533,7 +4838,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4546,7 +4851,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -4581,7 +4886,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4593,7 +4898,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4606,7 +4911,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -4640,7 +4945,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4957,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4970,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -4686,7 +4991,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +5003,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +5016,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -4740,14 +5045,16 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xc5\x0e\n" +
+	"data.proto\x12\rdc.command.v1\"\xcd\x0f\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
 	"\x03now\x18\x03 \x01(\x10R\x03now\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\x06R\arequest\x12-\n" +
 	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x12\x14\n" +
-	"\x05round\x18\x06 \x01(\x04R\x05round\x12-\n" +
+	"\x05round\x18\x06 \x01(\x04R\x05round\x124\n" +
+	"\adiscard\x18? \x01(\v2\x1a.dc.command.v1.DataDiscardR\adiscard\x12\x1b\n" +
+	"\ttrash_seq\x18@ \x01(\x04R\btrashSeq\x12-\n" +
 	"\x04make\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.DataMakeH\x00R\x04make\x12-\n" +
 	"\x04link\x18\v \x01(\v2\x17.dc.command.v1.DataLinkH\x00R\x04link\x123\n" +
@@ -4775,7 +5082,8 @@ const file_data_proto_rawDesc = "" +
 	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
 	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
 	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
-	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x12<\n" +
+	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x123\n" +
+	"\x06expire\x18> \x01(\v2\x19.dc.command.v1.DataExpireH\x00R\x06expire\x12<\n" +
 	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x129\n" +
 	"\bdelegate\x18e \x01(\v2\x1b.dc.command.v1.DataDelegateH\x00R\bdelegate\x120\n" +
 	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
@@ -4822,12 +5130,14 @@ const file_data_proto_rawDesc = "" +
 	"\x0eDataUndelegate\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\"6\n" +
 	"\bDataRows\x12*\n" +
-	"\x04rows\x18\x01 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"H\n" +
+	"\x04rows\x18\x01 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"i\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xcc\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1f\n" +
+	"\vtrash_entry\x18< \x01(\x04R\n" +
+	"trashEntry\"\xcc\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4861,7 +5171,24 @@ const file_data_proto_rawDesc = "" +
 	"\x03top\x18\x01 \x01(\x04R\x03top\x12.\n" +
 	"\x04part\x18\x02 \x01(\v2\x1a.dc.command.v1.DataRemovalR\x04part\x121\n" +
 	"\arefused\x18\x03 \x01(\v2\x17.dc.command.v1.DataNameR\arefused\x12\x16\n" +
-	"\x06within\x18\x04 \x01(\x04R\x06within\"V\n" +
+	"\x06within\x18\x04 \x01(\x04R\x06within\"\x85\x01\n" +
+	"\vDataDiscard\x12\x12\n" +
+	"\x04tree\x18\x01 \x01(\x04R\x04tree\x12\x14\n" +
+	"\x05trash\x18\x02 \x01(\x04R\x05trash\x12\x18\n" +
+	"\aremover\x18\x03 \x01(\x06R\aremover\x12\x14\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\x12\x1c\n" +
+	"\trestoring\x18\x05 \x01(\bR\trestoring\"b\n" +
+	"\n" +
+	"DataExpire\x12\x14\n" +
+	"\x05trash\x18\x01 \x01(\x04R\x05trash\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
+	"\x03ino\x18\x03 \x01(\x04R\x03ino\x12\x18\n" +
+	"\aremoved\x18\x04 \x01(\x10R\aremoved\"e\n" +
+	"\rDataOpenEntry\x12\x18\n" +
+	"\aremover\x18\x01 \x01(\x06R\aremover\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
+	"\x05until\x18\x04 \x01(\x10R\x05until\"V\n" +
 	"\bDataName\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
@@ -5086,7 +5413,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\xb9\x05\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\xd3\x06\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -5113,7 +5440,13 @@ const file_data_proto_rawDesc = "" +
 	"\aextents\x18\x14 \x01(\x04R\aextents\x12\x10\n" +
 	"\x03acl\x18\x15 \x01(\fR\x03acl\x12\x1f\n" +
 	"\vdefault_acl\x18\x16 \x01(\fR\n" +
-	"defaultAcl\x12\x1a\n" +
+	"defaultAcl\x12\x14\n" +
+	"\x05trash\x18< \x01(\x04R\x05trash\x12 \n" +
+	"\ftrash_age_ns\x18= \x01(\x03R\n" +
+	"trashAgeNs\x12\x1f\n" +
+	"\vtrash_entry\x18> \x01(\x04R\n" +
+	"trashEntry\x12?\n" +
+	"\fopen_entries\x18? \x03(\v2\x1c.dc.command.v1.DataOpenEntryR\vopenEntries\x12\x1a\n" +
 	"\blinkable\x18\x17 \x01(\bR\blinkable\x12\x16\n" +
 	"\x06listed\x18\x19 \x01(\bR\x06listed\x12\x1e\n" +
 	"\n" +
@@ -5122,11 +5455,13 @@ const file_data_proto_rawDesc = "" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
-	"delegation\"2\n" +
+	"delegation\"\x81\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\rR\x04type\"\x98\x01\n" +
+	"\x04type\x18\x02 \x01(\rR\x04type\x12\x18\n" +
+	"\aremoved\x18< \x01(\x10R\aremoved\x123\n" +
+	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"\x98\x01\n" +
 	"\vDataRemoval\x121\n" +
 	"\x06caller\x18\x01 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x0e\n" +
@@ -5162,7 +5497,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_data_proto_goTypes = []any{
 	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
 	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
@@ -5180,124 +5515,131 @@ var file_data_proto_goTypes = []any{
 	(*DataLink)(nil),        // 13: dc.command.v1.DataLink
 	(*DataUnlink)(nil),      // 14: dc.command.v1.DataUnlink
 	(*DataPrune)(nil),       // 15: dc.command.v1.DataPrune
-	(*DataName)(nil),        // 16: dc.command.v1.DataName
-	(*DataRename)(nil),      // 17: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 18: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 19: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 20: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 21: dc.command.v1.DataCommit
-	(*DataRevision)(nil),    // 22: dc.command.v1.DataRevision
-	(*DataTimes)(nil),       // 23: dc.command.v1.DataTimes
-	(*DataCompact)(nil),     // 24: dc.command.v1.DataCompact
-	(*DataAppend)(nil),      // 25: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 26: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 27: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 28: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 29: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 30: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 31: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 32: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 33: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 34: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 35: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 36: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 37: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 38: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 39: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 40: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 41: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 42: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 43: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 44: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 45: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 46: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 47: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 48: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 49: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 50: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 51: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 52: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 53: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 54: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 55: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 56: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 57: dc.command.v1.DataUsage
+	(*DataDiscard)(nil),     // 16: dc.command.v1.DataDiscard
+	(*DataExpire)(nil),      // 17: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),   // 18: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),        // 19: dc.command.v1.DataName
+	(*DataRename)(nil),      // 20: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),     // 21: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),    // 22: dc.command.v1.DataLocation
+	(*DataPiece)(nil),       // 23: dc.command.v1.DataPiece
+	(*DataCommit)(nil),      // 24: dc.command.v1.DataCommit
+	(*DataRevision)(nil),    // 25: dc.command.v1.DataRevision
+	(*DataTimes)(nil),       // 26: dc.command.v1.DataTimes
+	(*DataCompact)(nil),     // 27: dc.command.v1.DataCompact
+	(*DataAppend)(nil),      // 28: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 29: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 30: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 31: dc.command.v1.DataPurge
+	(*DataRepair)(nil),      // 32: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 33: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 34: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 35: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 36: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 37: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 38: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 39: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),      // 40: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),     // 41: dc.command.v1.DataPlanner
+	(*DataLend)(nil),        // 42: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 43: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 44: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 45: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 46: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 47: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 48: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 49: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 50: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 51: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 52: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 53: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 54: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 55: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 56: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 57: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 58: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 59: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 60: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	11, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	40, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	12, // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	13, // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	14, // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	17, // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	18, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	21, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	25, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	26, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	27, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	28, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	30, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	32, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	34, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	35, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	36, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	15, // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	29, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	37, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	39, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	42, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	43, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	44, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	47, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	48, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	38, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	24, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	4,  // 28: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	7,  // 29: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	8,  // 30: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	9,  // 31: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	3,  // 32: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	5,  // 33: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	5,  // 34: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	2,  // 35: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	41, // 36: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	53, // 37: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	16, // 38: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	19, // 39: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	20, // 40: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	23, // 41: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	22, // 42: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	19, // 43: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	20, // 44: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	19, // 45: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	57, // 46: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	57, // 47: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	31, // 48: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	33, // 49: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	22, // 50: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	22, // 51: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	41, // 52: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	41, // 53: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	40, // 54: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	46, // 55: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	47, // 56: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 57: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 58: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	41, // 59: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	19, // 60: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	49, // 61: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	51, // 62: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	40, // 63: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	16, // 64: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	53, // 65: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	5,  // 66: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	3,  // 67: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	11, // 68: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	69, // [69:69] is the sub-list for method output_type
-	69, // [69:69] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	43, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	16, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	12, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	13, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	14, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	20, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	21, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	24, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	28, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	29, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	30, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	31, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	33, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	35, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	37, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	38, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	39, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	15, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	32, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	40, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	42, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	45, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	46, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	47, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	50, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	51, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	41, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	27, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	17, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	4,  // 30: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	7,  // 31: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	8,  // 32: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	9,  // 33: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	3,  // 34: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	5,  // 35: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	5,  // 36: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	2,  // 37: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	44, // 38: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	56, // 39: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	19, // 40: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	22, // 41: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	23, // 42: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	26, // 43: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	25, // 44: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	22, // 45: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	23, // 46: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	22, // 47: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	60, // 48: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	60, // 49: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	34, // 50: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	36, // 51: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	25, // 52: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	25, // 53: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	44, // 54: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	44, // 55: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	43, // 56: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	49, // 57: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	50, // 58: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 59: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 60: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	44, // 61: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	22, // 62: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	52, // 63: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	54, // 64: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	43, // 65: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	19, // 66: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	56, // 67: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	5,  // 68: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	18, // 69: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	3,  // 70: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	11, // 71: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	11, // 72: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	73, // [73:73] is the sub-list for method output_type
+	73, // [73:73] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -5332,6 +5674,7 @@ func file_data_proto_init() {
 		(*DataCommand_Arrive)(nil),
 		(*DataCommand_Planner)(nil),
 		(*DataCommand_Compact)(nil),
+		(*DataCommand_Expire)(nil),
 		(*DataCommand_Configure)(nil),
 		(*DataCommand_Delegate)(nil),
 		(*DataCommand_Batch)(nil),
@@ -5339,16 +5682,16 @@ func file_data_proto_init() {
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[10].OneofWrappers = []any{}
-	file_data_proto_msgTypes[16].OneofWrappers = []any{}
-	file_data_proto_msgTypes[21].OneofWrappers = []any{}
-	file_data_proto_msgTypes[37].OneofWrappers = []any{}
+	file_data_proto_msgTypes[19].OneofWrappers = []any{}
+	file_data_proto_msgTypes[24].OneofWrappers = []any{}
+	file_data_proto_msgTypes[40].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   56,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

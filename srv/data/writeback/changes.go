@@ -26,7 +26,7 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 		if err := c.checkEntry(ctx, e); err != nil {
 			return true, err
 		}
-		e.change.Caller = caller(ctx)
+		e.change.Caller, e.change.Discard = caller(ctx), data.DiscardCommand(file.DiscardOf(ctx))
 		for range maxAcquires {
 			answered, err := c.apply(ctx, e)
 			if k := c.keeper.Load(); k != nil && answered && err == nil {

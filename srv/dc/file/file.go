@@ -88,6 +88,8 @@ type Attr struct {
 	Xattrs              bool   // it has extended attributes
 
 	Settings Settings // a directory's own
+	Trash    Ino      // a directory's own .dc/trash, or 0
+	IsTrash  bool
 }
 
 // IsDir tells a directory.

@@ -210,6 +210,9 @@ func (o *operation) setACL(in *command.DataInode, c *command.DataSetXattr) (*com
 			in.Acl = nil
 		}
 	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
+	}
 	in.Ctime = o.now
 	o.put(in)
 	return answer(in), nil
@@ -224,6 +227,9 @@ func (o *operation) removeACL(in *command.DataInode, name []byte) (*command.Data
 		in.DefaultAcl = nil
 	} else {
 		in.Acl = nil // the mode stays as it is
+	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
 	}
 	in.Ctime = o.now
 	o.put(in)

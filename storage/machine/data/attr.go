@@ -39,6 +39,9 @@ func (o *operation) setAttr(c *command.DataSetAttr) (*command.DataResult, error)
 	if c.Mtime != nil {
 		in.Mtime = *c.Mtime
 	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
+	}
 	in.Ctime = o.now
 	o.put(in)
 	return answer(in), nil

@@ -116,10 +116,11 @@ func backLinks(rd storage.Reader, ino file.Ino) (all []link) {
 	return all
 }
 
-// needsNoName tells the root, and the top of a tree that is being removed.
+// needsNoName tells the root, a trash, and the top of a tree that is being removed.
 func needsNoName(rd storage.Reader, dir file.Ino) bool {
 	_, detached := rd.Get(removalKey(dir))
-	return detached || dir == file.Root
+	_, trash := rd.Get(trashKey(dir))
+	return detached || trash || dir == file.Root
 }
 
 // inLoop tells whether a directory other than the root is among its own ancestors.

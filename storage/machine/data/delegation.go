@@ -68,7 +68,7 @@ func explores(c *command.DataCommand) bool { return Borrows(c) || c.GetRepair() 
 
 // delegatedAnchor gives a delegated inode that c names, or 0.
 func (o *operation) delegatedAnchor(c *command.DataCommand) file.Ino {
-	inos := anchors(c)
+	inos := o.withTrash(c, anchors(c))
 	if l := c.GetLend(); l != nil && l.Slot == nil {
 		inos = []uint64{l.Ino}
 	}

@@ -27,6 +27,7 @@ const (
 	kindShare   = 'M' // -> DataShare; only where there are several groups
 	kindUsage   = 'U' // -> DataUsage
 	kindXattr   = 'X' // inode, name -> value
+	kindTrash   = 'Z' // trash -> nothing
 )
 
 const prefixBytes = 3
@@ -54,7 +55,7 @@ func delegationsKey() []byte { return key(kindHolders, 0) }
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
-var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindXattr}
+var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindXattr, kindTrash}
 
 // ownerOf gives the inode that a key, or all keys that begin so, belong to.
 func ownerOf(k []byte) (_ file.Ino, ok bool) {

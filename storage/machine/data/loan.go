@@ -92,8 +92,9 @@ func lentRows(rd storage.Reader, ino file.Ino, names [][]byte) (rows []*command.
 		}
 	}
 	kind, left := byte(kindLink), 2
-	if IsDir(rd, ino) {
+	if in, ok := loadInode(rd, ino); ok && isDir(in) {
 		kind, left = kindDentry, 1
+		rows = append(rows, keptXattrs(rd, in)...)
 	}
 	for k, v := range rd.Scan(prefix(inoKey(kind, ino, 0))) {
 		rows = append(rows, &command.DataRow{Key: bytes.Clone(k), Value: bytes.Clone(v)})

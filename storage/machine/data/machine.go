@@ -26,6 +26,9 @@ const (
 
 // Needs is the lowest version that c means the same in.
 func Needs(c *command.DataCommand) uint32 {
+	if c.Discard != nil || c.GetExpire() != nil {
+		return WritebackVersion
+	}
 	if c.GetCompact() != nil || c.GetCommit().GetTimes() != nil {
 		return CompactVersion
 	}
@@ -121,6 +124,10 @@ type operation struct {
 	share   Share
 	draft   *draft // tx, if the command may reach into other groups
 
+	discard     *command.DataDiscard // of the change that is running
+	trashSeq    uint64               // in a batch, of the next directory that it makes for the trash
+	wantedNames [][]byte             // see Lack.Names
+
 	delegations Delegations
 	under       uint64              // the delegation whose batch this is
 	holds       func(file.Ino) bool // tells the inodes of that delegation; nil outside a batch and a [Copy]
@@ -143,6 +150,7 @@ func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
 }
 
 func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
+	o.discard, o.trashSeq = c.Discard, c.TrashSeq
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Make:
 		return o.makeFile(op.Make)
@@ -166,6 +174,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.purge(op.Purge)
 	case *command.DataCommand_Prune:
 		return o.prune(op.Prune)
+	case *command.DataCommand_Expire:
+		return o.expire(op.Expire)
 	case *command.DataCommand_Repair:
 		return o.repair(op.Repair)
 	case *command.DataCommand_Forget:
@@ -245,6 +255,7 @@ func Bare(in *command.DataInode) *command.DataInode {
 	return &command.DataInode{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
+		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
 	}
 }

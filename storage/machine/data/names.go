@@ -110,6 +110,9 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	if err := need(op, dir, o.who, WantWrite|WantExec, "create files in the directory"); err != nil {
 		return err
 	}
+	if err := refuseTrash(op, dir); err != nil {
+		return err
+	}
 	switch c.Mode & file.TypeMask {
 	case file.Regular, file.Fifo, file.Socket:
 	case file.Dir:
@@ -154,6 +157,9 @@ func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.TooManyLinks, op, string(c.Name), "the file has %d names, the limit", in.Nlink)
 	}
 	if err := need(op, dir, o.who, WantWrite|WantExec, "create files in the directory"); err != nil {
+		return nil, err
+	}
+	if err := refuseTrash(op, dir); err != nil {
 		return nil, err
 	}
 	if _, ok := loadDentry(o.tx, inoOf(dir), c.Name); ok {
@@ -211,15 +217,26 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if err := o.fitsUnlink(op, c, in); err != nil {
 		return nil, err
 	}
+	whole := c.Tree && isDir(in) && !empty(o.tx, inoOf(in))
+	var kept *discard
+	if c.Within == 0 {
+		kept = o.planDiscard(dir, in, c.Name, whole, false)
+	}
 	o.tx.Delete(dentryKey(inoOf(dir), c.Name))
 	res := &command.DataResult{}
-	if c.Tree && isDir(in) && !empty(o.tx, inoOf(in)) {
+	switch {
+	case whole && kept != nil:
+		dir.Nlink--
+	case whole:
 		o.detach(dir, in)
-	} else {
+	case kept == nil || isDir(in):
 		o.lose(dir, c.Name, in, res)
 	}
 	o.touch(dir)
 	o.put(dir)
+	if kept != nil {
+		kept.finish()
+	}
 	res.Inode = Bare(in)
 	return res, nil
 }
@@ -261,6 +278,7 @@ func (o *operation) lose(dir *command.DataInode, name []byte, in *command.DataIn
 
 // orphan has in wait for its purge.
 func (o *operation) orphan(in *command.DataInode) {
+	o.abandonTrash(in)
 	o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
 	o.tx.Emit(Orphaned{Ino: inoOf(in)})
 }

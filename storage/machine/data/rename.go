@@ -21,6 +21,7 @@ type move struct {
 	name, newName []byte
 	in            *command.DataInode
 	victim        *command.DataInode // what newName names now, or nil
+	kept          *discard           // set if the victim goes to the trash
 }
 
 func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
@@ -46,8 +47,14 @@ func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
 	if err := o.mayMove(op, m, exchange); err != nil {
 		return nil, err
 	}
+	if err := refuseTrash(op, m.dir); err != nil && (exchange || c.Whiteout) {
+		return nil, err
+	}
 	if exchange {
 		return o.exchange(m), nil
+	}
+	if m.kept, err = o.planReplace(m); err != nil {
+		return nil, err
 	}
 	res := o.replace(m)
 	if c.Whiteout {
@@ -94,6 +101,9 @@ func (o *operation) mayMove(op string, m *move, exchange bool) error {
 		return err
 	}
 	if err := need(op, m.newDir, o.who, WantWrite|WantExec, "change the directory"); err != nil {
+		return err
+	}
+	if err := refuseTrash(op, m.newDir); err != nil {
 		return err
 	}
 	if err := o.mayLeave(op, m.in, m.dir, m.newDir); err != nil {
@@ -153,7 +163,7 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 func (o *operation) replace(m *move) *command.DataResult {
 	res := &command.DataResult{}
 	o.tx.Delete(dentryKey(inoOf(m.dir), m.name))
-	if m.victim != nil {
+	if m.victim != nil && m.kept == nil {
 		o.lose(m.newDir, m.newName, m.victim, res)
 	}
 	o.enter(m.newDir, m.newName, m.in)
@@ -164,6 +174,9 @@ func (o *operation) replace(m *move) *command.DataResult {
 	}
 	m.in.Ctime = o.now
 	o.putMove(m)
+	if m.kept != nil {
+		m.kept.finish()
+	}
 	res.Inode = Bare(m.in)
 	return res
 }

@@ -41,7 +41,8 @@ func (o *operation) mendEntry(l link) {
 	if !hasDir || !ok || isDir(in) && hasOtherPlace(o.tx, in, l) {
 		o.tx.Delete(dentryKey(l.dir, l.name))
 	} else {
-		o.enter(dir, l.name, in)
+		d.Type = in.Mode & file.TypeMask
+		o.tx.Set(dentryKey(l.dir, l.name), encode(d))
 		o.own(in, l)
 	}
 	if hasDir {

@@ -20,6 +20,9 @@ func (o *operation) configure(c *command.DataConfigure) (*command.DataResult, er
 		return nil, err
 	}
 	dir.Settings = changedSettings(dir.Settings, c.Settings)
+	if err := o.updateTrash(dir); err != nil {
+		return nil, err
+	}
 	dir.Ctime = o.now
 	o.put(dir)
 	return answer(dir), nil

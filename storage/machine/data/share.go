@@ -135,7 +135,7 @@ func Borrows(c *command.DataCommand) bool {
 	case *command.DataCommand_Make, *command.DataCommand_Link, *command.DataCommand_Unlink, *command.DataCommand_Rename, *command.DataCommand_Prune:
 		return true
 	}
-	return false
+	return c.GetExpire() != nil
 }
 
 // anchors gives the inodes that c must find in the group itself.
@@ -147,6 +147,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.SetAttr.Ino}
 	case *command.DataCommand_Configure:
 		return []uint64{op.Configure.Ino}
+	case *command.DataCommand_Expire:
+		return []uint64{op.Expire.Trash}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:

@@ -230,7 +230,7 @@ func (p *pruner) remove(name []byte, in *command.DataInode) {
 // putBack gives what is left of the tree its name again, as `rm -rf` would have left it.
 func (p *pruner) putBack() {
 	home, err := liveDir(p.tx, "", file.Ino(p.row.Parent))
-	if err != nil || inoOf(topOf(p.tx, home)) != file.Root {
+	if err != nil || IsTrash(home) || inoOf(topOf(p.tx, home)) != file.Root {
 		home = p.lostAndFound()
 	}
 	p.adopt(home, p.dir.Name, p.dir)
