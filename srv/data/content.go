@@ -104,6 +104,7 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 		if err := s.beforeChange(ctx, r, q.Header, c); err != nil { // before the first step
 			return nil, err
 		}
+		s.awaitHold(r)
 		if err := shrink(ctx, r, who, q.Now, set); err != nil {
 			return nil, err
 		}

@@ -218,9 +218,7 @@ func (s *Service) holderIsSilent(r replica.Replica, ino file.Ino) bool {
 		return false
 	}
 	d, _ := delegationOf(r, ino) // the caller's next use of r fails too
-	t.holders.mu.Lock()
-	defer t.holders.mu.Unlock()
-	return d != nil && time.Since(t.holders.holderLocked(d.Id).heard) > 2*recallPoll
+	return d != nil && t.holders.silentFor(d.Id) > 2*recallPoll
 }
 
 // recallAll waits until the delegations that exist now have ended.

@@ -44,6 +44,10 @@ type term struct {
 	worn    wornFiles
 	holders holders
 
+	catalog    *catalog
+	hold       lastHold
+	unreviewed unreviewed
+
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
 	told      told
@@ -72,6 +76,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
 	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
 	t.worn.init()
+	t.catalog, t.unreviewed.kick = s.newCatalog(r), make(chan struct{}, 1)
 	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
 	if s.cfg.Care.Stores != nil && (s.cfg.Care.Members != nil || s.cfg.Care.Watch != nil) {
@@ -91,6 +96,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendTrash(ctx, r, t) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
+	beside.Go(func() { s.tendCatalog(ctx, t.catalog) })
+	beside.Go(func() { s.tendVersions(ctx, r, &t.unreviewed) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
 	if s.cfg.Compact.Blocks != nil {
 		beside.Go(func() { s.tendExtents(ctx, r, t) })

@@ -60,7 +60,7 @@ func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.
 	}
 	name, err := s.permit(ctx, dc.GroupID(q.Header.GetGroup()), rpc.Principal(q.Header), file.Access{
 		Ino: file.Ino(q.Ino), Want: file.Rights(q.Access), Name: string(q.Below), Subtree: q.Subtree,
-		Block: q.Block, Off: q.FileOff,
+		Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
 	})
 	return &dcpb.DataPermitReply{Path: []byte(name)}, err
 }
@@ -74,6 +74,9 @@ func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a fi
 		return "", err
 	}
 	c := accessCheck{s: s, replica: r, p: p, who: who, access: a, modes: p.NeedsModes()}
+	if a.Snapshot != 0 {
+		return c.permitInSnapshot(ctx)
+	}
 	if err := s.recallInode(ctx, r, a.Ino, 0); err != nil {
 		return "", err
 	}
@@ -116,6 +119,8 @@ type accessCheck struct {
 	inode    *command.DataInode
 	links    []data.Link
 	hasBlock bool
+
+	snapshotRoot file.Ino // if the access is to a snapshot
 }
 
 func (c *accessCheck) load(rd storage.Reader) (err error) {

@@ -136,6 +136,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		return
 	}
 	t.applied.Add(1)
+	t.hearSnapshots(events)
 	t.unsent.hear(events)
 	if t.care != nil {
 		t.care.hear(events)
@@ -143,10 +144,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return
 	}
-	select {
-	case t.kick <- struct{}{}:
-	default:
-	}
+	wake(t.kick)
 }
 
 // admit finds the replica that a request is for, and who asks. It is the one place where requests to the metadata service are
@@ -282,6 +280,10 @@ func frees(c *command.DataCommand) bool {
 		return true
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
+	case *command.DataCommand_SnapshotList, *command.DataCommand_Pin, *command.DataCommand_DropVersions:
+		return true
+	case *command.DataCommand_CatalogStep:
+		return op.CatalogStep.Step != command.DataCatalogStep_STEP_BEGIN
 	case *command.DataCommand_SetAttr:
 		return op.SetAttr.Size != nil && *op.SetAttr.Size == 0
 	}

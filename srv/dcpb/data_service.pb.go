@@ -1565,6 +1565,82 @@ func (x *DataListReply) GetGrant() *DataGrant {
 	return nil
 }
 
+type DataReadSnapshotReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Attr          *DataAttr              `protobuf:"bytes,1,opt,name=attr,proto3" json:"attr,omitempty"`
+	Entries       []*DataEntry           `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	Content       *DataContentReply      `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"` // a link's target, or an attribute
+	Names         []string               `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"` // of attributes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataReadSnapshotReply) Reset() {
+	*x = DataReadSnapshotReply{}
+	mi := &file_data_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataReadSnapshotReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataReadSnapshotReply) ProtoMessage() {}
+
+func (x *DataReadSnapshotReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataReadSnapshotReply.ProtoReflect.Descriptor instead.
+func (*DataReadSnapshotReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DataReadSnapshotReply) GetAttr() *DataAttr {
+	if x != nil {
+		return x.Attr
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetEntries() []*DataEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetContent() *DataContentReply {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 type DataReadlinkReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Target        []byte                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
@@ -1575,7 +1651,7 @@ type DataReadlinkReply struct {
 
 func (x *DataReadlinkReply) Reset() {
 	*x = DataReadlinkReply{}
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1663,7 @@ func (x *DataReadlinkReply) String() string {
 func (*DataReadlinkReply) ProtoMessage() {}
 
 func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1676,7 @@ func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReadlinkReply.ProtoReflect.Descriptor instead.
 func (*DataReadlinkReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{19}
+	return file_data_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataReadlinkReply) GetTarget() []byte {
@@ -1628,7 +1704,7 @@ type DataXattrRequest struct {
 
 func (x *DataXattrRequest) Reset() {
 	*x = DataXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1716,7 @@ func (x *DataXattrRequest) String() string {
 func (*DataXattrRequest) ProtoMessage() {}
 
 func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1729,7 @@ func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{20}
+	return file_data_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataXattrRequest) GetHeader() *Header {
@@ -1686,7 +1762,7 @@ type DataXattrReply struct {
 
 func (x *DataXattrReply) Reset() {
 	*x = DataXattrReply{}
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1698,7 +1774,7 @@ func (x *DataXattrReply) String() string {
 func (*DataXattrReply) ProtoMessage() {}
 
 func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1711,7 +1787,7 @@ func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrReply.ProtoReflect.Descriptor instead.
 func (*DataXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{21}
+	return file_data_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataXattrReply) GetValue() []byte {
@@ -1730,7 +1806,7 @@ type DataListXattrReply struct {
 
 func (x *DataListXattrReply) Reset() {
 	*x = DataListXattrReply{}
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1818,7 @@ func (x *DataListXattrReply) String() string {
 func (*DataListXattrReply) ProtoMessage() {}
 
 func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1831,7 @@ func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListXattrReply.ProtoReflect.Descriptor instead.
 func (*DataListXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{22}
+	return file_data_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataListXattrReply) GetNames() []string {
@@ -1778,7 +1854,7 @@ type DataSetXattrRequest struct {
 
 func (x *DataSetXattrRequest) Reset() {
 	*x = DataSetXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1866,7 @@ func (x *DataSetXattrRequest) String() string {
 func (*DataSetXattrRequest) ProtoMessage() {}
 
 func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1879,7 @@ func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSetXattrRequest) GetHeader() *Header {
@@ -1852,7 +1928,7 @@ type DataSpaceRequest struct {
 
 func (x *DataSpaceRequest) Reset() {
 	*x = DataSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1940,7 @@ func (x *DataSpaceRequest) String() string {
 func (*DataSpaceRequest) ProtoMessage() {}
 
 func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1953,7 @@ func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceRequest.ProtoReflect.Descriptor instead.
 func (*DataSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataSpaceRequest) GetHeader() *Header {
@@ -1921,7 +1997,7 @@ type DataSpaceReply struct {
 
 func (x *DataSpaceReply) Reset() {
 	*x = DataSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2009,7 @@ func (x *DataSpaceReply) String() string {
 func (*DataSpaceReply) ProtoMessage() {}
 
 func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2022,7 @@ func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceReply.ProtoReflect.Descriptor instead.
 func (*DataSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataSpaceReply) GetUsed() int64 {
@@ -2044,7 +2120,7 @@ type DataSlot struct {
 
 func (x *DataSlot) Reset() {
 	*x = DataSlot{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2132,7 @@ func (x *DataSlot) String() string {
 func (*DataSlot) ProtoMessage() {}
 
 func (x *DataSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2145,7 @@ func (x *DataSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlot.ProtoReflect.Descriptor instead.
 func (*DataSlot) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataSlot) GetSlot() uint32 {
@@ -2105,7 +2181,7 @@ type DataSlotUse struct {
 
 func (x *DataSlotUse) Reset() {
 	*x = DataSlotUse{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2193,7 @@ func (x *DataSlotUse) String() string {
 func (*DataSlotUse) ProtoMessage() {}
 
 func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2206,7 @@ func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlotUse.ProtoReflect.Descriptor instead.
 func (*DataSlotUse) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataSlotUse) GetSlot() uint32 {
@@ -2171,7 +2247,7 @@ type DataWeighRequest struct {
 
 func (x *DataWeighRequest) Reset() {
 	*x = DataWeighRequest{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2259,7 @@ func (x *DataWeighRequest) String() string {
 func (*DataWeighRequest) ProtoMessage() {}
 
 func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2272,7 @@ func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
 func (*DataWeighRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataWeighRequest) GetHeader() *Header {
@@ -2223,7 +2299,7 @@ type DataWeighReply struct {
 
 func (x *DataWeighReply) Reset() {
 	*x = DataWeighReply{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2311,7 @@ func (x *DataWeighReply) String() string {
 func (*DataWeighReply) ProtoMessage() {}
 
 func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2324,7 @@ func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
 func (*DataWeighReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataWeighReply) GetMeasured() bool {
@@ -2276,7 +2352,7 @@ type DataPlannerRequest struct {
 
 func (x *DataPlannerRequest) Reset() {
 	*x = DataPlannerRequest{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2364,7 @@ func (x *DataPlannerRequest) String() string {
 func (*DataPlannerRequest) ProtoMessage() {}
 
 func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2377,7 @@ func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
 func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataPlannerRequest) GetHeader() *Header {
@@ -2337,7 +2413,7 @@ type DataPlannerReply struct {
 
 func (x *DataPlannerReply) Reset() {
 	*x = DataPlannerReply{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2425,7 @@ func (x *DataPlannerReply) String() string {
 func (*DataPlannerReply) ProtoMessage() {}
 
 func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2438,7 @@ func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
 func (*DataPlannerReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataPlannerReply) GetOff() bool {
@@ -2404,7 +2480,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2492,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2505,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -2461,7 +2537,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2549,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2562,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 type DataCommandRequest struct {
@@ -2499,7 +2575,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +2587,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +2600,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -2550,7 +2626,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2638,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2651,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -2598,7 +2674,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2610,7 +2686,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2623,7 +2699,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -2669,7 +2745,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2757,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2770,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 type DataKnowsRequest struct {
@@ -2711,7 +2787,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2799,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2812,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2790,7 +2866,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2802,7 +2878,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2815,7 +2891,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2838,7 +2914,7 @@ type DataStop struct {
 
 func (x *DataStop) Reset() {
 	*x = DataStop{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2926,7 @@ func (x *DataStop) String() string {
 func (*DataStop) ProtoMessage() {}
 
 func (x *DataStop) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2939,7 @@ func (x *DataStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
 func (*DataStop) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataStop) GetIno() uint64 {
@@ -2905,7 +2981,7 @@ type DataTallyRequest struct {
 
 func (x *DataTallyRequest) Reset() {
 	*x = DataTallyRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +2993,7 @@ func (x *DataTallyRequest) String() string {
 func (*DataTallyRequest) ProtoMessage() {}
 
 func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +3006,7 @@ func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
 func (*DataTallyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataTallyRequest) GetHeader() *Header {
@@ -2967,7 +3043,7 @@ type DataLinked struct {
 
 func (x *DataLinked) Reset() {
 	*x = DataLinked{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3055,7 @@ func (x *DataLinked) String() string {
 func (*DataLinked) ProtoMessage() {}
 
 func (x *DataLinked) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3068,7 @@ func (x *DataLinked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
 func (*DataLinked) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataLinked) GetIno() uint64 {
@@ -3038,7 +3114,7 @@ type DataTallyReply struct {
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3126,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3139,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -3126,7 +3202,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3214,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3227,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -3185,7 +3261,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3197,7 +3273,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3210,7 +3286,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -3250,7 +3326,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3262,7 +3338,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3275,7 +3351,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -3389,7 +3465,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3477,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3490,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3466,7 +3542,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3478,7 +3554,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3491,7 +3567,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -3543,7 +3619,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3555,7 +3631,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3568,7 +3644,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3629,7 +3705,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3717,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3730,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3732,7 +3808,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3820,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3833,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3848,7 +3924,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +3936,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +3949,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3909,7 +3985,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +3997,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4010,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3988,7 +4064,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4000,7 +4076,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4013,7 +4089,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4136,7 +4212,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4148,7 +4224,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4161,7 +4237,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4232,7 +4308,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4320,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4333,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4349,7 +4425,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4361,7 +4437,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4374,7 +4450,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4414,7 +4490,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4426,7 +4502,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4439,7 +4515,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4459,7 +4535,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4471,7 +4547,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4484,7 +4560,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4513,7 +4589,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4601,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4614,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4579,7 +4655,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4591,7 +4667,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4604,7 +4680,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -4631,7 +4707,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4643,7 +4719,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4656,7 +4732,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -4684,7 +4760,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4696,7 +4772,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4709,7 +4785,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4743,7 +4819,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4755,7 +4831,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4768,7 +4844,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4794,7 +4870,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +4882,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +4895,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4839,7 +4915,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +4927,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +4940,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4891,7 +4967,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4903,7 +4979,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4916,7 +4992,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4941,7 +5017,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4953,7 +5029,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4966,7 +5042,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 type DataCareRequest struct {
@@ -4979,7 +5055,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4991,7 +5067,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5004,7 +5080,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5050,7 +5126,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +5138,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +5151,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5235,7 +5311,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5323,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5336,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5292,7 +5368,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5304,7 +5380,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5317,7 +5393,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5382,7 +5458,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5394,7 +5470,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5407,7 +5483,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5456,7 +5532,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5544,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +5557,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5517,7 +5593,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5529,7 +5605,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5542,7 +5618,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5591,7 +5667,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5679,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5692,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5708,7 +5784,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5796,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5809,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5828,7 +5904,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +5916,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +5929,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5922,7 +5998,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5934,7 +6010,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5947,7 +6023,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6024,7 +6100,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6036,7 +6112,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6049,7 +6125,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6083,7 +6159,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6095,7 +6171,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6108,7 +6184,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6137,7 +6213,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6225,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6238,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6209,7 +6285,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6221,7 +6297,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6234,7 +6310,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6302,7 +6378,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6314,7 +6390,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6327,7 +6403,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6347,13 +6423,14 @@ type BlockReadRequest struct {
 	// A worker names the file that has the block, and where.
 	Ino           uint64 `protobuf:"varint,50,opt,name=ino,proto3" json:"ino,omitempty"`
 	FileOff       int64  `protobuf:"varint,51,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	Snapshot      uint64 `protobuf:"varint,52,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6365,7 +6442,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6378,7 +6455,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6430,6 +6507,13 @@ func (x *BlockReadRequest) GetFileOff() int64 {
 	return 0
 }
 
+func (x *BlockReadRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type BlockReadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
@@ -6440,7 +6524,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6452,7 +6536,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6465,7 +6549,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6492,7 +6576,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6504,7 +6588,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6517,7 +6601,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6542,7 +6626,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6554,7 +6638,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6567,7 +6651,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 type BlockSyncRequest struct {
@@ -6579,7 +6663,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6591,7 +6675,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6604,7 +6688,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6622,7 +6706,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6634,7 +6718,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6647,7 +6731,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 type BlockSpaceRequest struct {
@@ -6659,7 +6743,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6671,7 +6755,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6684,7 +6768,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6706,7 +6790,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6718,7 +6802,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6731,7 +6815,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6772,7 +6856,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6784,7 +6868,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6797,7 +6881,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6823,7 +6907,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6835,7 +6919,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6848,7 +6932,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6868,7 +6952,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6880,7 +6964,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6893,7 +6977,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6921,7 +7005,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +7017,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7030,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6979,7 +7063,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6991,7 +7075,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7004,7 +7088,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7024,7 +7108,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7036,7 +7120,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7049,7 +7133,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -7076,7 +7160,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7088,7 +7172,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7101,7 +7185,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7127,7 +7211,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7139,7 +7223,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7152,7 +7236,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7173,7 +7257,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7185,7 +7269,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7198,7 +7282,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7232,7 +7316,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7244,7 +7328,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7257,7 +7341,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7283,7 +7367,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7295,7 +7379,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7308,7 +7392,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7327,7 +7411,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7339,7 +7423,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7352,7 +7436,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7371,13 +7455,14 @@ type DataPermitRequest struct {
 	Subtree       bool                   `protobuf:"varint,5,opt,name=subtree,proto3" json:"subtree,omitempty"`
 	Block         []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
 	FileOff       int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,45,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7389,7 +7474,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7402,7 +7487,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -7454,6 +7539,13 @@ func (x *DataPermitRequest) GetFileOff() int64 {
 	return 0
 }
 
+func (x *DataPermitRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type DataPermitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -7463,7 +7555,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7475,7 +7567,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7488,7 +7580,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -7507,7 +7599,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7519,7 +7611,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7532,7 +7624,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -7546,7 +7638,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7675,7 +7767,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04attr\x18\x02 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\"c\n" +
 	"\rDataListReply\x12*\n" +
 	"\aentries\x18\x01 \x03(\v2\x10.dc.v1.DataEntryR\aentries\x12&\n" +
-	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"S\n" +
+	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"\xc7\x01\n" +
+	"\x15DataReadSnapshotReply\x12#\n" +
+	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12*\n" +
+	"\aentries\x18\x02 \x03(\v2\x10.dc.v1.DataEntryR\aentries\x121\n" +
+	"\acontent\x18\x03 \x01(\v2\x17.dc.v1.DataContentReplyR\acontent\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
+	"\x05names\x18\x05 \x03(\tR\x05names\"S\n" +
 	"\x11DataReadlinkReply\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\fR\x06target\x12&\n" +
 	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"_\n" +
@@ -8074,7 +8172,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
 	"\x04sync\x18\b \x01(\bR\x04sync\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
-	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xbc\x01\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xd8\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -8082,7 +8180,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03len\x18\x04 \x01(\rR\x03len\x12\x1a\n" +
 	"\bverifies\x18\x05 \x01(\bR\bverifies\x12\x10\n" +
 	"\x03ino\x182 \x01(\x04R\x03ino\x12\x19\n" +
-	"\bfile_off\x183 \x01(\x03R\afileOff\"8\n" +
+	"\bfile_off\x183 \x01(\x03R\afileOff\x12\x1a\n" +
+	"\bsnapshot\x184 \x01(\x04R\bsnapshot\"8\n" +
 	"\x0eBlockReadReply\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x02 \x01(\fR\x04sums\"S\n" +
@@ -8133,7 +8232,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13BlockCollectRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"-\n" +
 	"\x11BlockCollectReply\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xc5\x01\n" +
+	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xe1\x01\n" +
 	"\x11DataPermitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -8141,7 +8240,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06access\x18\x04 \x01(\rR\x06access\x12\x18\n" +
 	"\asubtree\x18\x05 \x01(\bR\asubtree\x12\x14\n" +
 	"\x05block\x18\x06 \x01(\fR\x05block\x12\x19\n" +
-	"\bfile_off\x18\a \x01(\x03R\afileOff\"%\n" +
+	"\bfile_off\x18\a \x01(\x03R\afileOff\x12\x1a\n" +
+	"\bsnapshot\x18- \x01(\x04R\bsnapshot\"%\n" +
 	"\x0fDataPermitReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\",\n" +
 	"\x12DataAncestorsReply\x12\x16\n" +
@@ -8154,7 +8254,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xf4\x16\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xdf\x19\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -8201,7 +8301,12 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
 	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply\x12:\n" +
 	"\x06Permit\x12\x18.dc.v1.DataPermitRequest\x1a\x16.dc.v1.DataPermitReply\x12>\n" +
-	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12>\n" +
+	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12D\n" +
+	"\fTakeSnapshot\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12D\n" +
+	"\fDropSnapshot\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12A\n" +
+	"\tSnapshots\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12L\n" +
+	"\fReadSnapshot\x12\x1e.dc.v1.DataReadSnapshotRequest\x1a\x1c.dc.v1.DataReadSnapshotReply\x12L\n" +
+	"\fSnapshotStep\x12\x1e.dc.v1.DataSnapshotStepRequest\x1a\x1c.dc.v1.DataSnapshotStepReply\x12>\n" +
 	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x12@\n" +
 	"\bDelegate\x12\x1a.dc.v1.DataDelegateRequest\x1a\x18.dc.v1.DataDelegateReply\x12R\n" +
 	"\x0eKeepDelegation\x12 .dc.v1.DataKeepDelegationRequest\x1a\x1e.dc.v1.DataKeepDelegationReply\x12C\n" +
@@ -8233,7 +8338,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -8255,321 +8360,340 @@ var file_data_service_proto_goTypes = []any{
 	(*DataListRequest)(nil),           // 17: dc.v1.DataListRequest
 	(*DataEntry)(nil),                 // 18: dc.v1.DataEntry
 	(*DataListReply)(nil),             // 19: dc.v1.DataListReply
-	(*DataReadlinkReply)(nil),         // 20: dc.v1.DataReadlinkReply
-	(*DataXattrRequest)(nil),          // 21: dc.v1.DataXattrRequest
-	(*DataXattrReply)(nil),            // 22: dc.v1.DataXattrReply
-	(*DataListXattrReply)(nil),        // 23: dc.v1.DataListXattrReply
-	(*DataSetXattrRequest)(nil),       // 24: dc.v1.DataSetXattrRequest
-	(*DataSpaceRequest)(nil),          // 25: dc.v1.DataSpaceRequest
-	(*DataSpaceReply)(nil),            // 26: dc.v1.DataSpaceReply
-	(*DataSlot)(nil),                  // 27: dc.v1.DataSlot
-	(*DataSlotUse)(nil),               // 28: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),          // 29: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),            // 30: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),        // 31: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),          // 32: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),           // 33: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),             // 34: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),        // 35: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),          // 36: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),         // 37: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),           // 38: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),          // 39: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),            // 40: dc.v1.DataKnowsReply
-	(*DataStop)(nil),                  // 41: dc.v1.DataStop
-	(*DataTallyRequest)(nil),          // 42: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),                // 43: dc.v1.DataLinked
-	(*DataTallyReply)(nil),            // 44: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),           // 45: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),             // 46: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),           // 47: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),           // 48: dc.v1.DataLinkRequest
-	(*DataDiscard)(nil),               // 49: dc.v1.DataDiscard
-	(*DataUnlinkRequest)(nil),         // 50: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 51: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 52: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 53: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 54: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 55: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 56: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 57: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 58: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 59: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 60: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 61: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 62: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 63: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 64: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 65: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 66: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 67: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 68: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 69: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 70: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 71: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 72: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 73: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 74: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 75: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 76: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 77: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 78: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 79: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 80: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 81: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 82: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 83: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 84: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 85: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 86: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 87: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 88: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 89: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 90: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 91: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 92: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 93: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 94: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 95: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 96: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 97: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 98: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 99: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 100: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 101: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 102: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 103: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 104: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 105: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 106: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 107: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 108: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 109: dc.v1.DataSettings
-	(*Header)(nil),                    // 110: dc.v1.Header
-	(*DataConfigureRequest)(nil),      // 111: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 112: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 113: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 114: dc.v1.DataWriteBackRequest
-	(*DataDelegateReply)(nil),         // 115: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 116: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 117: dc.v1.DataWriteBackReply
+	(*DataReadSnapshotReply)(nil),     // 20: dc.v1.DataReadSnapshotReply
+	(*DataReadlinkReply)(nil),         // 21: dc.v1.DataReadlinkReply
+	(*DataXattrRequest)(nil),          // 22: dc.v1.DataXattrRequest
+	(*DataXattrReply)(nil),            // 23: dc.v1.DataXattrReply
+	(*DataListXattrReply)(nil),        // 24: dc.v1.DataListXattrReply
+	(*DataSetXattrRequest)(nil),       // 25: dc.v1.DataSetXattrRequest
+	(*DataSpaceRequest)(nil),          // 26: dc.v1.DataSpaceRequest
+	(*DataSpaceReply)(nil),            // 27: dc.v1.DataSpaceReply
+	(*DataSlot)(nil),                  // 28: dc.v1.DataSlot
+	(*DataSlotUse)(nil),               // 29: dc.v1.DataSlotUse
+	(*DataWeighRequest)(nil),          // 30: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),            // 31: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),        // 32: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),          // 33: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),           // 34: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),             // 35: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),        // 36: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),          // 37: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),         // 38: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),           // 39: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),          // 40: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),            // 41: dc.v1.DataKnowsReply
+	(*DataStop)(nil),                  // 42: dc.v1.DataStop
+	(*DataTallyRequest)(nil),          // 43: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),                // 44: dc.v1.DataLinked
+	(*DataTallyReply)(nil),            // 45: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),           // 46: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),             // 47: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),           // 48: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),           // 49: dc.v1.DataLinkRequest
+	(*DataDiscard)(nil),               // 50: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 51: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 52: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 53: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 54: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 55: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 56: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 57: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 58: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 59: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 60: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 61: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 62: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 63: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 64: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 65: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 66: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 67: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 68: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 69: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 70: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 71: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 72: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 73: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 74: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 75: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 76: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 77: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 78: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 79: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 80: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 81: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 82: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 83: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 84: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 85: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 86: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 87: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 88: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 89: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 90: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 91: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 92: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 93: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 94: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 95: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 96: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 97: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 98: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 99: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 100: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 101: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 102: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 103: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 104: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 105: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 106: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 107: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 108: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 109: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 110: dc.v1.DataSettings
+	(*Header)(nil),                    // 111: dc.v1.Header
+	(*DataSnapshotRequest)(nil),       // 112: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 113: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 114: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 115: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 116: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 117: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 118: dc.v1.DataWriteBackRequest
+	(*DataSnapshotReply)(nil),         // 119: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 120: dc.v1.DataSnapshotStepReply
+	(*DataDelegateReply)(nil),         // 121: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 122: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 123: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	109, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	110, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	111, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	110, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	110, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	111, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	111, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	110, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	110, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	110, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	110, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	111, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	111, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	111, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	111, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	110, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	111, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 21: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	110, // 22: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	110, // 23: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	110, // 24: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	27,  // 25: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	28,  // 26: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	110, // 27: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	28,  // 28: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	110, // 29: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	110, // 30: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	110, // 31: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	110, // 32: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	110, // 33: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	110, // 34: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	41,  // 35: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	43,  // 36: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	41,  // 37: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	110, // 38: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	110, // 39: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	110, // 40: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	110, // 41: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	49,  // 42: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	110, // 43: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	49,  // 44: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	110, // 45: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	110, // 46: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	53,  // 47: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	54,  // 48: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	110, // 49: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	53,  // 50: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	110, // 51: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	110, // 52: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	110, // 53: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	110, // 54: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	110, // 55: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	66,  // 56: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	110, // 57: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	68,  // 58: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	110, // 59: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	72,  // 60: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	73,  // 61: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	32,  // 62: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	110, // 63: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	76,  // 64: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	110, // 65: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 66: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	77,  // 67: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	77,  // 68: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	77,  // 69: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	110, // 70: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	77,  // 71: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	110, // 72: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	77,  // 73: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	77,  // 74: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	110, // 75: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	110, // 76: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	110, // 77: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	110, // 78: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	110, // 79: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	110, // 80: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	110, // 81: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	97,  // 82: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	99,  // 83: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	110, // 84: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	110, // 85: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	110, // 86: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	110, // 87: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 88: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 89: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 90: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 91: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 92: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	42,  // 93: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 94: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	21,  // 95: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 96: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	25,  // 97: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	47,  // 98: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	48,  // 99: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	50,  // 100: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	50,  // 101: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	51,  // 102: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	52,  // 103: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	55,  // 104: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	56,  // 105: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	57,  // 106: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	24,  // 107: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	21,  // 108: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	58,  // 109: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	60,  // 110: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	62,  // 111: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	64,  // 112: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	67,  // 113: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	70,  // 114: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 115: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 116: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 117: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	74,  // 118: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	78,  // 119: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	78,  // 120: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	78,  // 121: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	80,  // 122: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	82,  // 123: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	35,  // 124: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	37,  // 125: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	33,  // 126: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	29,  // 127: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	31,  // 128: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	39,  // 129: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	45,  // 130: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	106, // 131: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 132: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	111, // 133: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	112, // 134: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	113, // 135: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	114, // 136: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	84,  // 137: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	84,  // 138: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	86,  // 139: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	86,  // 140: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	88,  // 141: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	90,  // 142: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	92,  // 143: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	94,  // 144: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	96,  // 145: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	100, // 146: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	102, // 147: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	104, // 148: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 149: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 150: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 151: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 152: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 153: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	44,  // 154: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	20,  // 155: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	22,  // 156: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	23,  // 157: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	26,  // 158: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 159: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 160: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 161: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 162: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 163: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 164: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 165: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 166: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 167: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 168: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 169: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	59,  // 170: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	61,  // 171: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	63,  // 172: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	65,  // 173: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	69,  // 174: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	71,  // 175: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 176: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 177: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 178: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	75,  // 179: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	79,  // 180: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	79,  // 181: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	79,  // 182: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	81,  // 183: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	83,  // 184: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	36,  // 185: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	38,  // 186: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	34,  // 187: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	30,  // 188: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	32,  // 189: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	40,  // 190: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	46,  // 191: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	107, // 192: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	108, // 193: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	2,   // 194: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	115, // 195: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	116, // 196: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	117, // 197: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	85,  // 198: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	85,  // 199: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	87,  // 200: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	87,  // 201: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	89,  // 202: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	91,  // 203: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	93,  // 204: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	95,  // 205: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	98,  // 206: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	101, // 207: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	103, // 208: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	105, // 209: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	149, // [149:210] is the sub-list for method output_type
-	88,  // [88:149] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	1,   // 21: dc.v1.DataReadSnapshotReply.attr:type_name -> dc.v1.DataAttr
+	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
+	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
+	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	111, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	111, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	111, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	111, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	111, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	111, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	111, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	111, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	111, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	111, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	44,  // 39: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	42,  // 40: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	111, // 41: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	111, // 42: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	111, // 43: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	111, // 44: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	50,  // 45: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	111, // 46: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	50,  // 47: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	111, // 48: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	111, // 49: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	54,  // 50: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	55,  // 51: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	111, // 52: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	54,  // 53: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	111, // 54: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	111, // 55: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	111, // 56: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	111, // 57: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	111, // 58: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	67,  // 59: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	111, // 60: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	69,  // 61: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	111, // 62: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	73,  // 63: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	74,  // 64: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	33,  // 65: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	111, // 66: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	77,  // 67: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	111, // 68: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 69: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	78,  // 70: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	78,  // 71: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	78,  // 72: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	111, // 73: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	78,  // 74: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	111, // 75: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	78,  // 76: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	78,  // 77: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	111, // 78: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	111, // 79: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	111, // 80: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	111, // 81: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	111, // 82: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	111, // 83: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	111, // 84: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	98,  // 85: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	100, // 86: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	111, // 87: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	111, // 88: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	111, // 89: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	111, // 90: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 91: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 92: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 93: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 94: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 95: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 96: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	12,  // 97: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 98: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 99: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 100: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	48,  // 101: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	49,  // 102: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	51,  // 103: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	51,  // 104: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	52,  // 105: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	53,  // 106: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	56,  // 107: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	57,  // 108: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	58,  // 109: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	25,  // 110: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 111: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	59,  // 112: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	61,  // 113: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	63,  // 114: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	65,  // 115: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	68,  // 116: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	71,  // 117: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 118: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 119: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 120: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	75,  // 121: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	79,  // 122: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	79,  // 123: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	79,  // 124: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	81,  // 125: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	83,  // 126: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 127: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 128: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 129: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 130: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 131: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 132: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	46,  // 133: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	107, // 134: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 135: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	112, // 136: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	112, // 137: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	112, // 138: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	113, // 139: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	114, // 140: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	115, // 141: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	116, // 142: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	117, // 143: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	118, // 144: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	85,  // 145: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	85,  // 146: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	87,  // 147: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	87,  // 148: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	89,  // 149: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	91,  // 150: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	93,  // 151: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	95,  // 152: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	97,  // 153: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	101, // 154: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	103, // 155: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	105, // 156: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 157: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 158: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 159: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 160: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 161: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	45,  // 162: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	21,  // 163: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 164: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 165: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 166: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 167: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 168: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 169: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 170: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 171: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 172: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 173: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 174: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 176: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 177: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	60,  // 178: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	62,  // 179: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	64,  // 180: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	66,  // 181: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	70,  // 182: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	72,  // 183: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 184: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 185: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 186: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	76,  // 187: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	80,  // 188: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	80,  // 189: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	80,  // 190: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	82,  // 191: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	84,  // 192: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 193: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 194: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 195: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 196: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 197: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 198: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	47,  // 199: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	108, // 200: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	109, // 201: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	119, // 202: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	119, // 203: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	119, // 204: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 205: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	120, // 206: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 207: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	121, // 208: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	122, // 209: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	123, // 210: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	86,  // 211: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	86,  // 212: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	88,  // 213: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	88,  // 214: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	90,  // 215: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	92,  // 216: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	94,  // 217: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	96,  // 218: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	99,  // 219: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	102, // 220: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	104, // 221: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	106, // 222: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	157, // [157:223] is the sub-list for method output_type
+	91,  // [91:157] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8577,19 +8701,20 @@ func file_data_service_proto_init() {
 	if File_data_service_proto != nil {
 		return
 	}
+	file_data_snapshot_proto_init()
 	file_data_writeback_proto_init()
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[30].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[46].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[51].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[54].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[47].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   108,
+			NumMessages:   109,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

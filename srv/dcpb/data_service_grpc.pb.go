@@ -67,6 +67,11 @@ const (
 	Data_Path_FullMethodName           = "/dc.v1.Data/Path"
 	Data_Permit_FullMethodName         = "/dc.v1.Data/Permit"
 	Data_Ancestors_FullMethodName      = "/dc.v1.Data/Ancestors"
+	Data_TakeSnapshot_FullMethodName   = "/dc.v1.Data/TakeSnapshot"
+	Data_DropSnapshot_FullMethodName   = "/dc.v1.Data/DropSnapshot"
+	Data_Snapshots_FullMethodName      = "/dc.v1.Data/Snapshots"
+	Data_ReadSnapshot_FullMethodName   = "/dc.v1.Data/ReadSnapshot"
+	Data_SnapshotStep_FullMethodName   = "/dc.v1.Data/SnapshotStep"
 	Data_Configure_FullMethodName      = "/dc.v1.Data/Configure"
 	Data_Delegate_FullMethodName       = "/dc.v1.Data/Delegate"
 	Data_KeepDelegation_FullMethodName = "/dc.v1.Data/KeepDelegation"
@@ -149,6 +154,14 @@ type DataClient interface {
 	Permit(ctx context.Context, in *DataPermitRequest, opts ...grpc.CallOption) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
+	// TakeSnapshot, DropSnapshot and Snapshots are served by data/0. Since 0.12, like the next two.
+	TakeSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	DropSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	Snapshots(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	// ReadSnapshot reads an inode as it was at a snapshot.
+	ReadSnapshot(ctx context.Context, in *DataReadSnapshotRequest, opts ...grpc.CallOption) (*DataReadSnapshotReply, error)
+	// SnapshotStep does a group's part for another leader.
+	SnapshotStep(ctx context.Context, in *DataSnapshotStepRequest, opts ...grpc.CallOption) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
@@ -620,6 +633,56 @@ func (c *dataClient) Ancestors(ctx context.Context, in *DataStatRequest, opts ..
 	return out, nil
 }
 
+func (c *dataClient) TakeSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_TakeSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) DropSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_DropSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Snapshots(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_Snapshots_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) ReadSnapshot(ctx context.Context, in *DataReadSnapshotRequest, opts ...grpc.CallOption) (*DataReadSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataReadSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_ReadSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) SnapshotStep(ctx context.Context, in *DataSnapshotStepRequest, opts ...grpc.CallOption) (*DataSnapshotStepReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotStepReply)
+	err := c.cc.Invoke(ctx, Data_SnapshotStep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataAttrReply)
@@ -736,6 +799,14 @@ type DataServer interface {
 	Permit(context.Context, *DataPermitRequest) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
+	// TakeSnapshot, DropSnapshot and Snapshots are served by data/0. Since 0.12, like the next two.
+	TakeSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	DropSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	Snapshots(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	// ReadSnapshot reads an inode as it was at a snapshot.
+	ReadSnapshot(context.Context, *DataReadSnapshotRequest) (*DataReadSnapshotReply, error)
+	// SnapshotStep does a group's part for another leader.
+	SnapshotStep(context.Context, *DataSnapshotStepRequest) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
@@ -888,6 +959,21 @@ func (UnimplementedDataServer) Permit(context.Context, *DataPermitRequest) (*Dat
 }
 func (UnimplementedDataServer) Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Ancestors not implemented")
+}
+func (UnimplementedDataServer) TakeSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeSnapshot not implemented")
+}
+func (UnimplementedDataServer) DropSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DropSnapshot not implemented")
+}
+func (UnimplementedDataServer) Snapshots(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Snapshots not implemented")
+}
+func (UnimplementedDataServer) ReadSnapshot(context.Context, *DataReadSnapshotRequest) (*DataReadSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadSnapshot not implemented")
+}
+func (UnimplementedDataServer) SnapshotStep(context.Context, *DataSnapshotStepRequest) (*DataSnapshotStepReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SnapshotStep not implemented")
 }
 func (UnimplementedDataServer) Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
@@ -1721,6 +1807,96 @@ func _Data_Ancestors_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_TakeSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).TakeSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_TakeSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).TakeSnapshot(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_DropSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).DropSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_DropSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).DropSnapshot(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Snapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Snapshots(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Snapshots_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Snapshots(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_ReadSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataReadSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).ReadSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_ReadSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).ReadSnapshot(ctx, req.(*DataReadSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_SnapshotStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotStepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).SnapshotStep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_SnapshotStep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).SnapshotStep(ctx, req.(*DataSnapshotStepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataConfigureRequest)
 	if err := dec(in); err != nil {
@@ -1975,6 +2151,26 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Ancestors",
 			Handler:    _Data_Ancestors_Handler,
+		},
+		{
+			MethodName: "TakeSnapshot",
+			Handler:    _Data_TakeSnapshot_Handler,
+		},
+		{
+			MethodName: "DropSnapshot",
+			Handler:    _Data_DropSnapshot_Handler,
+		},
+		{
+			MethodName: "Snapshots",
+			Handler:    _Data_Snapshots_Handler,
+		},
+		{
+			MethodName: "ReadSnapshot",
+			Handler:    _Data_ReadSnapshot_Handler,
+		},
+		{
+			MethodName: "SnapshotStep",
+			Handler:    _Data_SnapshotStep_Handler,
 		},
 		{
 			MethodName: "Configure",

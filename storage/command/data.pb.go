@@ -179,6 +179,10 @@ type DataCommand struct {
 	//	*DataCommand_Compact
 	//	*DataCommand_Expire
 	//	*DataCommand_Configure
+	//	*DataCommand_CatalogStep
+	//	*DataCommand_SnapshotList
+	//	*DataCommand_Pin
+	//	*DataCommand_DropVersions
 	//	*DataCommand_Delegate
 	//	*DataCommand_Batch
 	//	*DataCommand_Undelegate
@@ -532,6 +536,42 @@ func (x *DataCommand) GetConfigure() *DataConfigure {
 	return nil
 }
 
+func (x *DataCommand) GetCatalogStep() *DataCatalogStep {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_CatalogStep); ok {
+			return x.CatalogStep
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetSnapshotList() *DataSnapshotList {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_SnapshotList); ok {
+			return x.SnapshotList
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetPin() *DataPin {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Pin); ok {
+			return x.Pin
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetDropVersions() *DataDropVersions {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_DropVersions); ok {
+			return x.DropVersions
+		}
+	}
+	return nil
+}
+
 func (x *DataCommand) GetDelegate() *DataDelegate {
 	if x != nil {
 		if x, ok := x.Op.(*DataCommand_Delegate); ok {
@@ -677,6 +717,22 @@ type DataCommand_Configure struct {
 	Configure *DataConfigure `protobuf:"bytes,100,opt,name=configure,proto3,oneof"`
 }
 
+type DataCommand_CatalogStep struct {
+	CatalogStep *DataCatalogStep `protobuf:"bytes,45,opt,name=catalog_step,json=catalogStep,proto3,oneof"`
+}
+
+type DataCommand_SnapshotList struct {
+	SnapshotList *DataSnapshotList `protobuf:"bytes,46,opt,name=snapshot_list,json=snapshotList,proto3,oneof"`
+}
+
+type DataCommand_Pin struct {
+	Pin *DataPin `protobuf:"bytes,47,opt,name=pin,proto3,oneof"`
+}
+
+type DataCommand_DropVersions struct {
+	DropVersions *DataDropVersions `protobuf:"bytes,48,opt,name=drop_versions,json=dropVersions,proto3,oneof"`
+}
+
 type DataCommand_Delegate struct {
 	Delegate *DataDelegate `protobuf:"bytes,101,opt,name=delegate,proto3,oneof"`
 }
@@ -744,6 +800,14 @@ func (*DataCommand_Compact) isDataCommand_Op() {}
 func (*DataCommand_Expire) isDataCommand_Op() {}
 
 func (*DataCommand_Configure) isDataCommand_Op() {}
+
+func (*DataCommand_CatalogStep) isDataCommand_Op() {}
+
+func (*DataCommand_SnapshotList) isDataCommand_Op() {}
+
+func (*DataCommand_Pin) isDataCommand_Op() {}
+
+func (*DataCommand_DropVersions) isDataCommand_Op() {}
 
 func (*DataCommand_Delegate) isDataCommand_Op() {}
 
@@ -3301,13 +3365,14 @@ func (x *DataLockSession) GetDrop() bool {
 
 // DataSpread tells a group which one it is, and where new directories go.
 type DataSpread struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
-	Dirs          string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
-	Planned       bool                   `protobuf:"varint,4,opt,name=planned,proto3" json:"planned,omitempty"` // version 6: it yields to what operators have said
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Number           uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Groups           uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
+	Dirs             string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Planned          bool                   `protobuf:"varint,4,opt,name=planned,proto3" json:"planned,omitempty"`                                            // version 6: it yields to what operators have said
+	SnapshotRevision uint64                 `protobuf:"varint,45,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"` // of the list of snapshots that the new groups have
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DataSpread) Reset() {
@@ -3366,6 +3431,13 @@ func (x *DataSpread) GetPlanned() bool {
 		return x.Planned
 	}
 	return false
+}
+
+func (x *DataSpread) GetSnapshotRevision() uint64 {
+	if x != nil {
+		return x.SnapshotRevision
+	}
+	return 0
 }
 
 // DataPlanner says, in data/0, whether groups are made and slots moved only by operators. Until one has, they are.
@@ -3677,12 +3749,13 @@ func (x *DataRow) GetDeleted() bool {
 
 // DataSettle ends a loan with what the command wrote; without rows nothing has happened. The group that decided stores it until the lender has it.
 type DataSettle struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lender        uint32                 `protobuf:"varint,2,opt,name=lender,proto3" json:"lender,omitempty"`
-	Rows          []*DataRow             `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Id               uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lender           uint32                 `protobuf:"varint,2,opt,name=lender,proto3" json:"lender,omitempty"`
+	Rows             []*DataRow             `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	SnapshotRevision uint64                 `protobuf:"varint,45,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"` // of the deciding group's list of snapshots, when it decided
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DataSettle) Reset() {
@@ -3734,6 +3807,13 @@ func (x *DataSettle) GetRows() []*DataRow {
 		return x.Rows
 	}
 	return nil
+}
+
+func (x *DataSettle) GetSnapshotRevision() uint64 {
+	if x != nil {
+		return x.SnapshotRevision
+	}
+	return 0
 }
 
 // DataRecall asks the deciding group about a loan. If the result does not name it as decided, no command will ever use it.
@@ -4227,7 +4307,7 @@ type DataResult struct {
 	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`                          // a truncate, purge or prune is not done yet: ask again
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                          // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`                // of a relocation: which moves took place
-	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move
+	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move; the catalog's revision
 	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`                     // of a repair; if not, things have changed since the check
 	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                          // added by the lender's leader
 	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"`           // loans for which there is a DataSettle
@@ -4407,19 +4487,21 @@ type DataInode struct {
 	XattrBytes uint32                 `protobuf:"varint,19,opt,name=xattr_bytes,json=xattrBytes,proto3" json:"xattr_bytes,omitempty"` // names with their NULs; 0 means no attributes
 	Extents    uint64                 `protobuf:"varint,20,opt,name=extents,proto3" json:"extents,omitempty"`
 	// Access control lists as setxattr(2) takes them. acl is there only if it says more than mode.
-	Acl           []byte           `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
-	DefaultAcl    []byte           `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
-	Trash         uint64           `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
-	TrashAgeNs    int64            `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
-	TrashEntry    uint64           `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
-	OpenEntries   []*DataOpenEntry `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
-	Linkable      bool             `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
-	Listed        bool             `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
-	Capability    bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
-	Settings      *DataSettings    `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                          // of a directory
-	Delegation    uint64           `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                    // means nothing once that has ended
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Acl               []byte           `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
+	DefaultAcl        []byte           `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
+	Trash             uint64           `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
+	TrashAgeNs        int64            `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
+	TrashEntry        uint64           `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
+	OpenEntries       []*DataOpenEntry `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
+	Linkable          bool             `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
+	Listed            bool             `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
+	Capability        bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
+	Snapshots         bool             `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
+	SnapshotsRevision uint64           `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
+	Settings          *DataSettings    `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
+	Delegation        uint64           `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DataInode) Reset() {
@@ -4653,6 +4735,20 @@ func (x *DataInode) GetCapability() bool {
 		return x.Capability
 	}
 	return false
+}
+
+func (x *DataInode) GetSnapshots() bool {
+	if x != nil {
+		return x.Snapshots
+	}
+	return false
+}
+
+func (x *DataInode) GetSnapshotsRevision() uint64 {
+	if x != nil {
+		return x.SnapshotsRevision
+	}
+	return 0
 }
 
 func (x *DataInode) GetSettings() *DataSettings {
@@ -5045,7 +5141,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xcd\x0f\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xce\x11\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -5084,7 +5180,11 @@ const file_data_proto_rawDesc = "" +
 	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
 	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x123\n" +
 	"\x06expire\x18> \x01(\v2\x19.dc.command.v1.DataExpireH\x00R\x06expire\x12<\n" +
-	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x129\n" +
+	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x12C\n" +
+	"\fcatalog_step\x18- \x01(\v2\x1e.dc.command.v1.DataCatalogStepH\x00R\vcatalogStep\x12F\n" +
+	"\rsnapshot_list\x18. \x01(\v2\x1f.dc.command.v1.DataSnapshotListH\x00R\fsnapshotList\x12*\n" +
+	"\x03pin\x18/ \x01(\v2\x16.dc.command.v1.DataPinH\x00R\x03pin\x12F\n" +
+	"\rdrop_versions\x180 \x01(\v2\x1f.dc.command.v1.DataDropVersionsH\x00R\fdropVersions\x129\n" +
 	"\bdelegate\x18e \x01(\v2\x1b.dc.command.v1.DataDelegateH\x00R\bdelegate\x120\n" +
 	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
 	"\n" +
@@ -5307,13 +5407,14 @@ const file_data_proto_rawDesc = "" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"j\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\"\x97\x01\n" +
 	"\n" +
 	"DataSpread\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
 	"\x04dirs\x18\x03 \x01(\tR\x04dirs\x12\x18\n" +
-	"\aplanned\x18\x04 \x01(\bR\aplanned\";\n" +
+	"\aplanned\x18\x04 \x01(\bR\aplanned\x12+\n" +
+	"\x11snapshot_revision\x18- \x01(\x04R\x10snapshotRevision\";\n" +
 	"\vDataPlanner\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\bR\x03off\x12\x1a\n" +
 	"\bfounding\x18\x02 \x01(\bR\bfounding\"\xa4\x01\n" +
@@ -5338,12 +5439,13 @@ const file_data_proto_rawDesc = "" +
 	"\aDataRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
-	"\adeleted\x18\x03 \x01(\bR\adeleted\"`\n" +
+	"\adeleted\x18\x03 \x01(\bR\adeleted\"\x8d\x01\n" +
 	"\n" +
 	"DataSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
 	"\x06lender\x18\x02 \x01(\rR\x06lender\x12*\n" +
-	"\x04rows\x18\x03 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"2\n" +
+	"\x04rows\x18\x03 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\x12+\n" +
+	"\x11snapshot_revision\x18- \x01(\x04R\x10snapshotRevision\"2\n" +
 	"\n" +
 	"DataRecall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
@@ -5413,7 +5515,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\xd3\x06\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\xa0\a\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -5451,7 +5553,9 @@ const file_data_proto_rawDesc = "" +
 	"\x06listed\x18\x19 \x01(\bR\x06listed\x12\x1e\n" +
 	"\n" +
 	"capability\x18\x18 \x01(\bR\n" +
-	"capability\x127\n" +
+	"capability\x12\x1c\n" +
+	"\tsnapshots\x18- \x01(\bR\tsnapshots\x12-\n" +
+	"\x12snapshots_revision\x18. \x01(\x04R\x11snapshotsRevision\x127\n" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
@@ -5499,67 +5603,71 @@ func file_data_proto_rawDescGZIP() []byte {
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_data_proto_goTypes = []any{
-	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
-	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
-	(*DataCommand)(nil),     // 2: dc.command.v1.DataCommand
-	(*DataSettings)(nil),    // 3: dc.command.v1.DataSettings
-	(*DataConfigure)(nil),   // 4: dc.command.v1.DataConfigure
-	(*DataDelegation)(nil),  // 5: dc.command.v1.DataDelegation
-	(*DataDelegations)(nil), // 6: dc.command.v1.DataDelegations
-	(*DataDelegate)(nil),    // 7: dc.command.v1.DataDelegate
-	(*DataBatch)(nil),       // 8: dc.command.v1.DataBatch
-	(*DataUndelegate)(nil),  // 9: dc.command.v1.DataUndelegate
-	(*DataRows)(nil),        // 10: dc.command.v1.DataRows
-	(*DataCaller)(nil),      // 11: dc.command.v1.DataCaller
-	(*DataMake)(nil),        // 12: dc.command.v1.DataMake
-	(*DataLink)(nil),        // 13: dc.command.v1.DataLink
-	(*DataUnlink)(nil),      // 14: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),       // 15: dc.command.v1.DataPrune
-	(*DataDiscard)(nil),     // 16: dc.command.v1.DataDiscard
-	(*DataExpire)(nil),      // 17: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),   // 18: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),        // 19: dc.command.v1.DataName
-	(*DataRename)(nil),      // 20: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 21: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 22: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 23: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 24: dc.command.v1.DataCommit
-	(*DataRevision)(nil),    // 25: dc.command.v1.DataRevision
-	(*DataTimes)(nil),       // 26: dc.command.v1.DataTimes
-	(*DataCompact)(nil),     // 27: dc.command.v1.DataCompact
-	(*DataAppend)(nil),      // 28: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 29: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 30: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 31: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 32: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 33: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 34: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 35: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 36: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 37: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 38: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 39: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 40: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 41: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 42: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 43: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 44: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 45: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 46: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 47: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 48: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 49: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 50: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 51: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 52: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 53: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 54: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 55: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 56: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 57: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 58: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 59: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 60: dc.command.v1.DataUsage
+	(DataLeave_Step)(0),      // 0: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),     // 1: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),      // 2: dc.command.v1.DataCommand
+	(*DataSettings)(nil),     // 3: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),    // 4: dc.command.v1.DataConfigure
+	(*DataDelegation)(nil),   // 5: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil),  // 6: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),     // 7: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),        // 8: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),   // 9: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),         // 10: dc.command.v1.DataRows
+	(*DataCaller)(nil),       // 11: dc.command.v1.DataCaller
+	(*DataMake)(nil),         // 12: dc.command.v1.DataMake
+	(*DataLink)(nil),         // 13: dc.command.v1.DataLink
+	(*DataUnlink)(nil),       // 14: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),        // 15: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),      // 16: dc.command.v1.DataDiscard
+	(*DataExpire)(nil),       // 17: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),    // 18: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),         // 19: dc.command.v1.DataName
+	(*DataRename)(nil),       // 20: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),      // 21: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),     // 22: dc.command.v1.DataLocation
+	(*DataPiece)(nil),        // 23: dc.command.v1.DataPiece
+	(*DataCommit)(nil),       // 24: dc.command.v1.DataCommit
+	(*DataRevision)(nil),     // 25: dc.command.v1.DataRevision
+	(*DataTimes)(nil),        // 26: dc.command.v1.DataTimes
+	(*DataCompact)(nil),      // 27: dc.command.v1.DataCompact
+	(*DataAppend)(nil),       // 28: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),     // 29: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),  // 30: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),        // 31: dc.command.v1.DataPurge
+	(*DataRepair)(nil),       // 32: dc.command.v1.DataRepair
+	(*DataForget)(nil),       // 33: dc.command.v1.DataForget
+	(*DataGarbage)(nil),      // 34: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),     // 35: dc.command.v1.DataRelocate
+	(*DataMove)(nil),         // 36: dc.command.v1.DataMove
+	(*DataClone)(nil),        // 37: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),    // 38: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),  // 39: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),       // 40: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),      // 41: dc.command.v1.DataPlanner
+	(*DataLend)(nil),         // 42: dc.command.v1.DataLend
+	(*DataLoan)(nil),         // 43: dc.command.v1.DataLoan
+	(*DataRow)(nil),          // 44: dc.command.v1.DataRow
+	(*DataSettle)(nil),       // 45: dc.command.v1.DataSettle
+	(*DataRecall)(nil),       // 46: dc.command.v1.DataRecall
+	(*DataSettled)(nil),      // 47: dc.command.v1.DataSettled
+	(*DataShare)(nil),        // 48: dc.command.v1.DataShare
+	(*DataPlace)(nil),        // 49: dc.command.v1.DataPlace
+	(*DataLeave)(nil),        // 50: dc.command.v1.DataLeave
+	(*DataArrive)(nil),       // 51: dc.command.v1.DataArrive
+	(*DataFence)(nil),        // 52: dc.command.v1.DataFence
+	(*DataResult)(nil),       // 53: dc.command.v1.DataResult
+	(*DataInode)(nil),        // 54: dc.command.v1.DataInode
+	(*DataDentry)(nil),       // 55: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),      // 56: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),       // 57: dc.command.v1.DataExtent
+	(*DataBlock)(nil),        // 58: dc.command.v1.DataBlock
+	(*DataLocks)(nil),        // 59: dc.command.v1.DataLocks
+	(*DataUsage)(nil),        // 60: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),  // 61: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil), // 62: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),          // 63: dc.command.v1.DataPin
+	(*DataDropVersions)(nil), // 64: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	11, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
@@ -5593,53 +5701,57 @@ var file_data_proto_depIdxs = []int32{
 	27, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
 	17, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	4,  // 30: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	7,  // 31: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	8,  // 32: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	9,  // 33: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	3,  // 34: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	5,  // 35: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	5,  // 36: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	2,  // 37: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	44, // 38: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	56, // 39: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	19, // 40: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	22, // 41: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	23, // 42: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	26, // 43: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	25, // 44: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	22, // 45: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	23, // 46: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	22, // 47: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	60, // 48: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	60, // 49: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	34, // 50: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	36, // 51: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	25, // 52: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	25, // 53: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	44, // 54: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	44, // 55: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	43, // 56: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	49, // 57: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	50, // 58: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 59: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 60: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	44, // 61: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	22, // 62: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	52, // 63: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	54, // 64: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	43, // 65: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	19, // 66: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	56, // 67: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	5,  // 68: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	18, // 69: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	3,  // 70: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	11, // 71: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	11, // 72: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	73, // [73:73] is the sub-list for method output_type
-	73, // [73:73] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	61, // 31: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	62, // 32: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	63, // 33: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	64, // 34: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	7,  // 35: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	8,  // 36: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	9,  // 37: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	3,  // 38: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	5,  // 39: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	5,  // 40: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	2,  // 41: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	44, // 42: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	56, // 43: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	19, // 44: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	22, // 45: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	23, // 46: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	26, // 47: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	25, // 48: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	22, // 49: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	23, // 50: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	22, // 51: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	60, // 52: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	60, // 53: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	34, // 54: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	36, // 55: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	25, // 56: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	25, // 57: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	44, // 58: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	44, // 59: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	43, // 60: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	49, // 61: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	50, // 62: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 63: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 64: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	44, // 65: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	22, // 66: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	52, // 67: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	54, // 68: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	43, // 69: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	19, // 70: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	56, // 71: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	5,  // 72: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	18, // 73: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	3,  // 74: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	11, // 75: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	11, // 76: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -5647,6 +5759,7 @@ func file_data_proto_init() {
 	if File_data_proto != nil {
 		return
 	}
+	file_data_catalog_proto_init()
 	file_data_proto_msgTypes[0].OneofWrappers = []any{
 		(*DataCommand_Make)(nil),
 		(*DataCommand_Link)(nil),
@@ -5676,6 +5789,10 @@ func file_data_proto_init() {
 		(*DataCommand_Compact)(nil),
 		(*DataCommand_Expire)(nil),
 		(*DataCommand_Configure)(nil),
+		(*DataCommand_CatalogStep)(nil),
+		(*DataCommand_SnapshotList)(nil),
+		(*DataCommand_Pin)(nil),
+		(*DataCommand_DropVersions)(nil),
 		(*DataCommand_Delegate)(nil),
 		(*DataCommand_Batch)(nil),
 		(*DataCommand_Undelegate)(nil),

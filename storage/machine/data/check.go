@@ -285,6 +285,7 @@ func checkEntry(rd storage.Reader, share Share, l link, d *command.DataDentry) [
 func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding) {
 	c := &checker{rd: rd}
 	counted := map[file.BlockID]uint32{}
+	c.countKept(counted, part, parts)
 	for _, v := range rd.Scan(prefix(key(kindExtent, 0))) {
 		var e command.DataExtent
 		decode("extent", v, &e)

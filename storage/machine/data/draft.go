@@ -94,7 +94,9 @@ func (o *operation) decide(c *command.DataCommand) (*command.DataResult, error) 
 	}
 	for _, l := range c.Loans {
 		if rows := theirs[l.Id]; len(rows) > 0 {
-			tx.Set(decidedKey(l.Id), encode(&command.DataSettle{Id: l.Id, Lender: l.Lender, Rows: rows}))
+			decision := &command.DataSettle{Id: l.Id, Lender: l.Lender, Rows: rows}
+			decision.SnapshotRevision, _ = listHead(tx)
+			tx.Set(decidedKey(l.Id), encode(decision))
 			res.Decided = append(res.Decided, l.Id)
 		}
 	}

@@ -26,6 +26,9 @@ const (
 	kindDecided = 'T' // loan -> DataSettle, until its lender has it
 	kindShare   = 'M' // -> DataShare; only where there are several groups
 	kindUsage   = 'U' // -> DataUsage
+	kindVersion = 'V' // inode, kind, rest of a row's key, 0, snapshot -> that row as it was
+	kindCatalog = 'W' // -> DataCatalog; root, name -> DataSnapshot; only in data/0
+	kindListed  = 'Y' // -> head of the DataSnapshotList; id -> DataSnapshot
 	kindXattr   = 'X' // inode, name -> value
 	kindTrash   = 'Z' // trash -> nothing
 )
@@ -55,7 +58,7 @@ func delegationsKey() []byte { return key(kindHolders, 0) }
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
-var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindXattr, kindTrash}
+var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindVersion, kindXattr, kindTrash}
 
 // ownerOf gives the inode that a key, or all keys that begin so, belong to.
 func ownerOf(k []byte) (_ file.Ino, ok bool) {

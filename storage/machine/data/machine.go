@@ -39,6 +39,9 @@ func Needs(c *command.DataCommand) uint32 {
 	case *command.DataCommand_Configure, *command.DataCommand_Delegate, *command.DataCommand_Batch,
 		*command.DataCommand_Undelegate:
 		return WritebackVersion
+	case *command.DataCommand_CatalogStep, *command.DataCommand_SnapshotList, *command.DataCommand_Pin,
+		*command.DataCommand_DropVersions:
+		return WritebackVersion
 	case *command.DataCommand_Spread:
 		if op.Spread.Planned {
 			return PlannerVersion
@@ -142,6 +145,7 @@ func newOperation(tx storage.Tx, c *command.DataCommand) *operation {
 
 // whole runs c and writes what was gathered.
 func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
+	o.tx = o.versioning(c)
 	res, err := o.run(c)
 	if err == nil {
 		o.finish()
@@ -206,6 +210,14 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.planner(op.Planner)
 	case *command.DataCommand_Compact:
 		return o.compact(op.Compact)
+	case *command.DataCommand_CatalogStep:
+		return o.catalogStep(op.CatalogStep)
+	case *command.DataCommand_SnapshotList:
+		return o.snapshotList(op.SnapshotList)
+	case *command.DataCommand_Pin:
+		return o.pin(op.Pin)
+	case *command.DataCommand_DropVersions:
+		return o.dropVersions(op.DropVersions)
 	case *command.DataCommand_Configure:
 		return o.configure(op.Configure)
 	case *command.DataCommand_Delegate:

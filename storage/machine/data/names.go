@@ -244,6 +244,8 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 // fitsUnlink checks that in is something that c removes.
 func (o *operation) fitsUnlink(op string, c *command.DataUnlink, in *command.DataInode) error {
 	switch {
+	case in.Snapshots && (c.Tree || c.Dir):
+		return keepsSnapshots(op, in)
 	case c.Tree:
 		left := file.ForeseenNames
 		return dc.Wrap(o.mayEmpty(nil, in, &left), op, string(c.Name))

@@ -26,6 +26,7 @@ type Layout struct {
 	seq   uint64 // the highest of any group
 	// forgotten has, by source, the moves that a safe target waits for and a forced source does not remember.
 	forgotten map[uint32]*command.DataLeave
+	snapshots *command.DataSnapshotList // the newest of any group; nil if there has been none
 }
 
 // MergeLayouts reads the states of all data groups.
@@ -33,6 +34,9 @@ func MergeLayouts(all []storage.GroupState) Layout {
 	l := Layout{forgotten: map[uint32]*command.DataLeave{}}
 	for _, g := range all {
 		l.seq = max(l.seq, loadUsage(g).Seq)
+		if list := SnapshotList(g); list.Revision > l.snapshots.GetRevision() {
+			l.snapshots = list
+		}
 		s := LoadShare(g)
 		if !s.Spread() {
 			continue
@@ -124,6 +128,7 @@ func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []ui
 			incomplete = append(incomplete, uint16(leave.Slot))
 		}
 	}
+	o.recoverSnapshots(number, l.snapshots)
 	o.finish()
 	return incomplete
 }

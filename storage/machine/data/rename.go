@@ -126,7 +126,7 @@ func (o *operation) mayMove(op string, m *move, exchange bool) error {
 	case isDir(m.victim) && !empty(o.tx, inoOf(m.victim)):
 		return dc.Errorf(dc.NotEmpty, op, string(m.newName), "")
 	}
-	return nil
+	return keepsSnapshots(op, m.victim)
 }
 
 func (o *operation) mayGrow(op string, m *move) error {

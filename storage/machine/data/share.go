@@ -97,6 +97,8 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.Invalid, op, "", "this is data/%d, not data/%d", o.share.GetNumber(), c.Number)
 	case c.Planned && c.Number == 0 && c.Groups > o.share.GetGroups() && (PlannerOff(o.tx) || o.share.GetDirs() == file.SpreadNone):
 		return nil, dc.Errorf(dc.Conflict, op, "", "meanwhile the planner was turned off, or no directories are to be spread")
+	case c.Groups > o.share.GetGroups() && c.SnapshotRevision != LoadCatalog(o.tx).Revision:
+		return nil, dc.Errorf(dc.Again, op, "", "meanwhile a snapshot was taken or dropped")
 	case !o.share.Spread():
 		o.share = Share{&command.DataShare{Number: c.Number}}
 	}
@@ -149,6 +151,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Configure.Ino}
 	case *command.DataCommand_Expire:
 		return []uint64{op.Expire.Trash}
+	case *command.DataCommand_Pin:
+		return []uint64{op.Pin.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:

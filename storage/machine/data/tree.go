@@ -217,7 +217,7 @@ func (p *pruner) leave() {
 }
 
 func (p *pruner) remove(name []byte, in *command.DataInode) {
-	if mayRemove("", p.dir, in, p.who) != nil {
+	if in.Snapshots || mayRemove("", p.dir, in, p.who) != nil {
 		p.row.Refused = true
 		return
 	}
