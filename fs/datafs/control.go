@@ -54,6 +54,9 @@ type ctlFile struct {
 	dir file.Ino
 }
 
+// Parallel keeps a long clone from holding up the other users of the file in the kernel.
+func (ctlFile) Parallel() bool { return true }
+
 // Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	who := c.fs.caller(ctx)
@@ -73,6 +76,7 @@ type action struct {
 
 func actions() []action {
 	return []action{
+		{"clone", "SRC NAME", (*FS).cloneTree},
 		{"remove-tree", "NAME", (*FS).removeTree},
 	}
 }
@@ -89,7 +93,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 		}}
 	}
 	return synth.Ctl(key, synth.CtlSpec{
-		Path: ".dc/ctl", WholeLines: true, Commands: commands,
+		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone",
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
 	})
 }
@@ -98,9 +102,9 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	if len(args) != 1 { // "my files" must not remove "my"
 		return dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
 	}
-	name, err := url.PathUnescape(args[0])
+	name, err := unescapeName(args[0])
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
+		return err
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
@@ -111,6 +115,14 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
 	f.lostName(gone)
 	return err
+}
+
+func unescapeName(word string) (string, error) {
+	name, err := url.PathUnescape(word)
+	if err != nil {
+		return "", dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
+	}
+	return name, nil
 }
 
 // sums tells of all groups together what statfs does, and whether that is as of now.

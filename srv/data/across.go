@@ -85,6 +85,12 @@ func namesOf(c *command.DataCommand) [][]byte {
 		return [][]byte{op.Unlink.Name}
 	case *command.DataCommand_Rename:
 		return [][]byte{op.Rename.Name, op.Rename.NewName}
+	case *command.DataCommand_CloneTree:
+		var names [][]byte
+		for _, e := range op.CloneTree.Entries {
+			names = append(names, e.Name)
+		}
+		return names
 	}
 	return nil
 }

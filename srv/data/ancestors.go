@@ -55,7 +55,8 @@ type location struct {
 // climb goes from a name of the inode up to the root.
 func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, err error) {
 	names := []string{link.Name}
-	if c.access.Snapshot != 0 {
+	loneFile := c.access.Ino == c.snapshotRoot && c.inode.Mode&file.TypeMask != file.Dir // the source of a clone
+	if c.access.Snapshot != 0 && !loneFile {
 		if names, err = c.climbSnapshot(ctx, link, &at); err != nil {
 			return at, err
 		}

@@ -49,6 +49,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_Commit_FullMethodName:      user(guard.For(s.checkCommit)),
 		dcpb.Data_Append_FullMethodName:      user(guard.For(s.checkAppend)),
 		dcpb.Data_Clone_FullMethodName:       user(guard.For(s.checkClone)),
+		dcpb.Data_CloneTree_FullMethodName:   user(guard.For(s.checkCloneTree)),
 		dcpb.Data_Claim_FullMethodName:       user(ofWorkers(guard.For(s.checkClaim))),
 		dcpb.Data_Permit_FullMethodName:      user(nil),
 		dcpb.Data_Locks_FullMethodName:       user(nil),

@@ -138,6 +138,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	t.applied.Add(1)
 	t.hearSnapshots(events)
 	t.unsent.hear(events)
+	t.hearSchedules(events)
 	if t.care != nil {
 		t.care.hear(events)
 	}
@@ -284,6 +285,8 @@ func frees(c *command.DataCommand) bool {
 		return true
 	case *command.DataCommand_CatalogStep:
 		return op.CatalogStep.Step != command.DataCatalogStep_STEP_BEGIN
+	case *command.DataCommand_CloneTree:
+		return op.CloneTree.Step == command.DataCloneTree_STEP_CANCEL
 	case *command.DataCommand_SetAttr:
 		return op.SetAttr.Size != nil && *op.SetAttr.Size == 0
 	}

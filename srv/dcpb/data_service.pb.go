@@ -7638,7 +7638,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -8254,7 +8254,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xdf\x19\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xa4\x1a\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -8275,7 +8275,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\aSetAttr\x12\x19.dc.v1.DataSetAttrRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Commit\x12\x18.dc.v1.DataCommitRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Append\x12\x18.dc.v1.DataAppendRequest\x1a\x14.dc.v1.DataAttrReply\x126\n" +
-	"\x05Clone\x12\x17.dc.v1.DataCloneRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
+	"\x05Clone\x12\x17.dc.v1.DataCloneRequest\x1a\x14.dc.v1.DataAttrReply\x12C\n" +
+	"\tCloneTree\x12\x1b.dc.v1.DataCloneTreeRequest\x1a\x19.dc.v1.DataCloneTreeReply\x12<\n" +
 	"\bSetXattr\x12\x1a.dc.v1.DataSetXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
 	"\vRemoveXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12:\n" +
 	"\x06Report\x12\x18.dc.v1.DataReportRequest\x1a\x16.dc.v1.DataReportReply\x124\n" +
@@ -8452,18 +8453,20 @@ var file_data_service_proto_goTypes = []any{
 	(*DataAncestorsReply)(nil),        // 109: dc.v1.DataAncestorsReply
 	(*DataSettings)(nil),              // 110: dc.v1.DataSettings
 	(*Header)(nil),                    // 111: dc.v1.Header
-	(*DataSnapshotRequest)(nil),       // 112: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 113: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 114: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 115: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 116: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 117: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 118: dc.v1.DataWriteBackRequest
-	(*DataSnapshotReply)(nil),         // 119: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 120: dc.v1.DataSnapshotStepReply
-	(*DataDelegateReply)(nil),         // 121: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 122: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 123: dc.v1.DataWriteBackReply
+	(*DataCloneTreeRequest)(nil),      // 112: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 113: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 114: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 115: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 116: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 117: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 118: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 119: dc.v1.DataWriteBackRequest
+	(*DataCloneTreeReply)(nil),        // 120: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 121: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 122: dc.v1.DataSnapshotStepReply
+	(*DataDelegateReply)(nil),         // 123: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 124: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 125: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
 	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
@@ -8576,121 +8579,123 @@ var file_data_service_proto_depIdxs = []int32{
 	56,  // 107: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
 	57,  // 108: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
 	58,  // 109: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	25,  // 110: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 111: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	59,  // 112: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	61,  // 113: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	63,  // 114: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	65,  // 115: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	68,  // 116: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	71,  // 117: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 118: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 119: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 120: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	75,  // 121: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	79,  // 122: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	79,  // 123: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	79,  // 124: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	81,  // 125: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	83,  // 126: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 127: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 128: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 129: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 130: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 131: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 132: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	46,  // 133: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	107, // 134: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 135: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	112, // 136: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	112, // 137: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	112, // 138: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	113, // 139: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	114, // 140: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	115, // 141: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	116, // 142: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	117, // 143: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	118, // 144: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	85,  // 145: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	85,  // 146: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	87,  // 147: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	87,  // 148: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	89,  // 149: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	91,  // 150: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	93,  // 151: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	95,  // 152: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	97,  // 153: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	101, // 154: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	103, // 155: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	105, // 156: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 157: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 158: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 159: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 160: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 161: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	45,  // 162: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	21,  // 163: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 164: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 165: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 166: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 167: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 168: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 169: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 170: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 171: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 172: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 173: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 174: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 175: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 176: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 177: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	60,  // 178: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	62,  // 179: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	64,  // 180: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	66,  // 181: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	70,  // 182: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	72,  // 183: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 184: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 185: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 186: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	76,  // 187: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	80,  // 188: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	80,  // 189: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	80,  // 190: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	82,  // 191: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	84,  // 192: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 193: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 194: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 195: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 196: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 197: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 198: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	47,  // 199: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	108, // 200: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	109, // 201: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	119, // 202: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	119, // 203: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	119, // 204: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 205: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	120, // 206: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 207: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	121, // 208: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	122, // 209: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	123, // 210: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	86,  // 211: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	86,  // 212: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	88,  // 213: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	88,  // 214: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	90,  // 215: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	92,  // 216: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	94,  // 217: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	96,  // 218: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	99,  // 219: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	102, // 220: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	104, // 221: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	106, // 222: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	157, // [157:223] is the sub-list for method output_type
-	91,  // [91:157] is the sub-list for method input_type
+	112, // 110: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 111: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 112: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	59,  // 113: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	61,  // 114: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	63,  // 115: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	65,  // 116: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	68,  // 117: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	71,  // 118: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 119: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 120: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 121: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	75,  // 122: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	79,  // 123: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	79,  // 124: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	79,  // 125: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	81,  // 126: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	83,  // 127: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 128: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 129: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 130: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 131: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 132: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 133: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	46,  // 134: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	107, // 135: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 136: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	113, // 137: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	113, // 138: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	113, // 139: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	114, // 140: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	115, // 141: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	116, // 142: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	117, // 143: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	118, // 144: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	119, // 145: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	85,  // 146: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	85,  // 147: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	87,  // 148: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	87,  // 149: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	89,  // 150: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	91,  // 151: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	93,  // 152: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	95,  // 153: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	97,  // 154: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	101, // 155: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	103, // 156: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	105, // 157: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 158: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 159: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 160: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 161: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 162: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	45,  // 163: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	21,  // 164: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 165: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 166: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 167: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 168: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 169: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 170: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 171: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 172: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 173: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 174: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 176: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	120, // 177: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 178: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 179: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	60,  // 180: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	62,  // 181: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	64,  // 182: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	66,  // 183: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	70,  // 184: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	72,  // 185: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 186: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 187: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 188: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	76,  // 189: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	80,  // 190: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	80,  // 191: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	80,  // 192: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	82,  // 193: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	84,  // 194: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 195: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 196: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 197: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 198: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 199: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 200: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	47,  // 201: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	108, // 202: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	109, // 203: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	121, // 204: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	121, // 205: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	121, // 206: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 207: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	122, // 208: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 209: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	123, // 210: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	124, // 211: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	125, // 212: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	86,  // 213: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	86,  // 214: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	88,  // 215: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	88,  // 216: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	90,  // 217: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	92,  // 218: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	94,  // 219: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	96,  // 220: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	99,  // 221: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	102, // 222: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	104, // 223: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	106, // 224: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	158, // [158:225] is the sub-list for method output_type
+	91,  // [91:158] is the sub-list for method input_type
 	91,  // [91:91] is the sub-list for extension type_name
 	91,  // [91:91] is the sub-list for extension extendee
 	0,   // [0:91] is the sub-list for field type_name
@@ -8702,6 +8707,7 @@ func file_data_service_proto_init() {
 		return
 	}
 	file_data_snapshot_proto_init()
+	file_data_clone_proto_init()
 	file_data_writeback_proto_init()
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}

@@ -41,6 +41,7 @@ const (
 	Data_Commit_FullMethodName         = "/dc.v1.Data/Commit"
 	Data_Append_FullMethodName         = "/dc.v1.Data/Append"
 	Data_Clone_FullMethodName          = "/dc.v1.Data/Clone"
+	Data_CloneTree_FullMethodName      = "/dc.v1.Data/CloneTree"
 	Data_SetXattr_FullMethodName       = "/dc.v1.Data/SetXattr"
 	Data_RemoveXattr_FullMethodName    = "/dc.v1.Data/RemoveXattr"
 	Data_Report_FullMethodName         = "/dc.v1.Data/Report"
@@ -103,6 +104,8 @@ type DataClient interface {
 	Commit(ctx context.Context, in *DataCommitRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Append(ctx context.Context, in *DataAppendRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Clone(ctx context.Context, in *DataCloneRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
+	CloneTree(ctx context.Context, in *DataCloneTreeRequest, opts ...grpc.CallOption) (*DataCloneTreeReply, error)
 	SetXattr(ctx context.Context, in *DataSetXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	RemoveXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -364,6 +367,16 @@ func (c *dataClient) Clone(ctx context.Context, in *DataCloneRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataAttrReply)
 	err := c.cc.Invoke(ctx, Data_Clone_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) CloneTree(ctx context.Context, in *DataCloneTreeRequest, opts ...grpc.CallOption) (*DataCloneTreeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataCloneTreeReply)
+	err := c.cc.Invoke(ctx, Data_CloneTree_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -748,6 +761,8 @@ type DataServer interface {
 	Commit(context.Context, *DataCommitRequest) (*DataAttrReply, error)
 	Append(context.Context, *DataAppendRequest) (*DataAttrReply, error)
 	Clone(context.Context, *DataCloneRequest) (*DataAttrReply, error)
+	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
+	CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error)
 	SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error)
 	RemoveXattr(context.Context, *DataXattrRequest) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -881,6 +896,9 @@ func (UnimplementedDataServer) Append(context.Context, *DataAppendRequest) (*Dat
 }
 func (UnimplementedDataServer) Clone(context.Context, *DataCloneRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Clone not implemented")
+}
+func (UnimplementedDataServer) CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneTree not implemented")
 }
 func (UnimplementedDataServer) SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetXattr not implemented")
@@ -1346,6 +1364,24 @@ func _Data_Clone_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Clone(ctx, req.(*DataCloneRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_CloneTree_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataCloneTreeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).CloneTree(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_CloneTree_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).CloneTree(ctx, req.(*DataCloneTreeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2051,6 +2087,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Clone",
 			Handler:    _Data_Clone_Handler,
+		},
+		{
+			MethodName: "CloneTree",
+			Handler:    _Data_CloneTree_Handler,
 		},
 		{
 			MethodName: "SetXattr",

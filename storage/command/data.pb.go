@@ -24,6 +24,64 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type DataCloneTree_Step int32
+
+const (
+	DataCloneTree_STEP_UNSPECIFIED DataCloneTree_Step = 0
+	DataCloneTree_STEP_BEGIN       DataCloneTree_Step = 1 // makes the staging directory, which is the result's inode
+	DataCloneTree_STEP_HOLD        DataCloneTree_Step = 2 // postpones its removal
+	DataCloneTree_STEP_COPY        DataCloneTree_Step = 3 // copies the first entries; with the result's more, the last of those must be continued
+	DataCloneTree_STEP_FINISH      DataCloneTree_Step = 4 // gives the copy its name
+	DataCloneTree_STEP_CANCEL      DataCloneTree_Step = 5
+)
+
+// Enum value maps for DataCloneTree_Step.
+var (
+	DataCloneTree_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_BEGIN",
+		2: "STEP_HOLD",
+		3: "STEP_COPY",
+		4: "STEP_FINISH",
+		5: "STEP_CANCEL",
+	}
+	DataCloneTree_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"STEP_BEGIN":       1,
+		"STEP_HOLD":        2,
+		"STEP_COPY":        3,
+		"STEP_FINISH":      4,
+		"STEP_CANCEL":      5,
+	}
+)
+
+func (x DataCloneTree_Step) Enum() *DataCloneTree_Step {
+	p := new(DataCloneTree_Step)
+	*p = x
+	return p
+}
+
+func (x DataCloneTree_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DataCloneTree_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_data_proto_enumTypes[0].Descriptor()
+}
+
+func (DataCloneTree_Step) Type() protoreflect.EnumType {
+	return &file_data_proto_enumTypes[0]
+}
+
+func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DataCloneTree_Step.Descriptor instead.
+func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{36, 0}
+}
+
 type DataLeave_Step int32
 
 const (
@@ -66,11 +124,11 @@ func (x DataLeave_Step) String() string {
 }
 
 func (DataLeave_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[0].Descriptor()
+	return file_data_proto_enumTypes[1].Descriptor()
 }
 
 func (DataLeave_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[0]
+	return &file_data_proto_enumTypes[1]
 }
 
 func (x DataLeave_Step) Number() protoreflect.EnumNumber {
@@ -79,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48, 0}
+	return file_data_proto_rawDescGZIP(), []int{51, 0}
 }
 
 type DataArrive_Step int32
@@ -118,11 +176,11 @@ func (x DataArrive_Step) String() string {
 }
 
 func (DataArrive_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[1].Descriptor()
+	return file_data_proto_enumTypes[2].Descriptor()
 }
 
 func (DataArrive_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[1]
+	return &file_data_proto_enumTypes[2]
 }
 
 func (x DataArrive_Step) Number() protoreflect.EnumNumber {
@@ -131,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49, 0}
+	return file_data_proto_rawDescGZIP(), []int{52, 0}
 }
 
 type DataCommand struct {
@@ -183,6 +241,7 @@ type DataCommand struct {
 	//	*DataCommand_SnapshotList
 	//	*DataCommand_Pin
 	//	*DataCommand_DropVersions
+	//	*DataCommand_CloneTree
 	//	*DataCommand_Delegate
 	//	*DataCommand_Batch
 	//	*DataCommand_Undelegate
@@ -572,6 +631,15 @@ func (x *DataCommand) GetDropVersions() *DataDropVersions {
 	return nil
 }
 
+func (x *DataCommand) GetCloneTree() *DataCloneTree {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_CloneTree); ok {
+			return x.CloneTree
+		}
+	}
+	return nil
+}
+
 func (x *DataCommand) GetDelegate() *DataDelegate {
 	if x != nil {
 		if x, ok := x.Op.(*DataCommand_Delegate); ok {
@@ -733,6 +801,10 @@ type DataCommand_DropVersions struct {
 	DropVersions *DataDropVersions `protobuf:"bytes,48,opt,name=drop_versions,json=dropVersions,proto3,oneof"`
 }
 
+type DataCommand_CloneTree struct {
+	CloneTree *DataCloneTree `protobuf:"bytes,55,opt,name=clone_tree,json=cloneTree,proto3,oneof"`
+}
+
 type DataCommand_Delegate struct {
 	Delegate *DataDelegate `protobuf:"bytes,101,opt,name=delegate,proto3,oneof"`
 }
@@ -808,6 +880,8 @@ func (*DataCommand_SnapshotList) isDataCommand_Op() {}
 func (*DataCommand_Pin) isDataCommand_Op() {}
 
 func (*DataCommand_DropVersions) isDataCommand_Op() {}
+
+func (*DataCommand_CloneTree) isDataCommand_Op() {}
 
 func (*DataCommand_Delegate) isDataCommand_Op() {}
 
@@ -3265,6 +3339,214 @@ func (x *DataClone) GetIfTo() *DataRevision {
 	return nil
 }
 
+// DataCloneTree is a step of the copy of a file or tree (docs/design/clones.md).
+type DataCloneTree struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          DataCloneTree_Step     `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.DataCloneTree_Step" json:"step,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`           // of BEGIN: the directory that gets the copy; of HOLD, FINISH and CANCEL: the staging directory
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`          // of BEGIN
+	Snapshot      uint64                 `protobuf:"varint,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // of COPY; 0 reads the present state
+	Entries       []*DataCloneEntry      `protobuf:"bytes,5,rep,name=entries,proto3" json:"entries,omitempty"`    // of COPY
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneTree) Reset() {
+	*x = DataCloneTree{}
+	mi := &file_data_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneTree) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneTree) ProtoMessage() {}
+
+func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
+func (*DataCloneTree) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *DataCloneTree) GetStep() DataCloneTree_Step {
+	if x != nil {
+		return x.Step
+	}
+	return DataCloneTree_STEP_UNSPECIFIED
+}
+
+func (x *DataCloneTree) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataCloneTree) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataCloneTree) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *DataCloneTree) GetEntries() []*DataCloneEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+// DataCloneEntry asks for a copy of an inode in a directory of a staging tree.
+type DataCloneEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	From  uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	Dir   uint64                 `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Name  []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, the copy has been made and has a name in copy_dir. It is continued if it is incomplete, and else linked.
+	Copy          uint64 `protobuf:"varint,4,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyDir       uint64 `protobuf:"varint,5,opt,name=copy_dir,json=copyDir,proto3" json:"copy_dir,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneEntry) Reset() {
+	*x = DataCloneEntry{}
+	mi := &file_data_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneEntry) ProtoMessage() {}
+
+func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
+func (*DataCloneEntry) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *DataCloneEntry) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataCloneEntry) GetCopy() uint64 {
+	if x != nil {
+		return x.Copy
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetCopyDir() uint64 {
+	if x != nil {
+		return x.CopyDir
+	}
+	return 0
+}
+
+// DataCloneCursor says how far the rows of an inode have been copied.
+type DataCloneCursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot      uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // the key of the source's first row that is missing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneCursor) Reset() {
+	*x = DataCloneCursor{}
+	mi := &file_data_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneCursor) ProtoMessage() {}
+
+func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
+func (*DataCloneCursor) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *DataCloneCursor) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *DataCloneCursor) GetNext() []byte {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
 // DataLockEpoch begins an epoch of locks: the leader that proposes it knows none and waits for the registered sessions to claim theirs.
 type DataLockEpoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3274,7 +3556,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3568,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3581,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -3314,7 +3596,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3326,7 +3608,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3339,7 +3621,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -3377,7 +3659,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3671,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3684,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -3451,7 +3733,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3463,7 +3745,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3476,7 +3758,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -3509,7 +3791,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3521,7 +3803,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3534,7 +3816,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -3603,7 +3885,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3897,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3910,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -3698,7 +3980,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3992,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +4005,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -3760,7 +4042,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3772,7 +4054,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3785,7 +4067,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -3827,7 +4109,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4121,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4134,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -3879,7 +4161,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4173,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4186,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -3931,7 +4213,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4225,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4238,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4027,7 +4309,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4321,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4334,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -4089,7 +4371,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +4383,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +4396,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -4162,7 +4444,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4174,7 +4456,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4187,7 +4469,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -4256,7 +4538,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4550,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4563,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataFence) GetLock() string {
@@ -4308,6 +4590,7 @@ type DataResult struct {
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                          // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`                // of a relocation: which moves took place
 	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move; the catalog's revision
+	Copies        []uint64               `protobuf:"varint,55,rep,packed,name=copies,proto3" json:"copies,omitempty"`              // of the entries that a DataCloneTree has dealt with
 	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`                     // of a repair; if not, things have changed since the check
 	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                          // added by the lender's leader
 	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"`           // loans for which there is a DataSettle
@@ -4323,7 +4606,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4335,7 +4618,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4348,7 +4631,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -4398,6 +4681,13 @@ func (x *DataResult) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *DataResult) GetCopies() []uint64 {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
 }
 
 func (x *DataResult) GetMended() bool {
@@ -4494,6 +4784,8 @@ type DataInode struct {
 	TrashEntry        uint64           `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
 	OpenEntries       []*DataOpenEntry `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
 	Linkable          bool             `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
+	Cloner            *uint32          `protobuf:"varint,55,opt,name=cloner,proto3,oneof" json:"cloner,omitempty"`                       // of a staging directory: the user who builds a clone in it
+	Cloning           *DataCloneCursor `protobuf:"bytes,56,opt,name=cloning,proto3" json:"cloning,omitempty"`                            // of a copy that still lacks extents or attributes
 	Listed            bool             `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
 	Capability        bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
 	Snapshots         bool             `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
@@ -4506,7 +4798,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4810,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4823,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -4723,6 +5015,20 @@ func (x *DataInode) GetLinkable() bool {
 	return false
 }
 
+func (x *DataInode) GetCloner() uint32 {
+	if x != nil && x.Cloner != nil {
+		return *x.Cloner
+	}
+	return 0
+}
+
+func (x *DataInode) GetCloning() *DataCloneCursor {
+	if x != nil {
+		return x.Cloning
+	}
+	return nil
+}
+
 func (x *DataInode) GetListed() bool {
 	if x != nil {
 		return x.Listed
@@ -4778,7 +5084,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4790,7 +5096,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4803,7 +5109,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -4838,17 +5144,18 @@ func (x *DataDentry) GetRemover() *DataCaller {
 type DataRemoval struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Caller        *DataCaller            `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Parent        uint64                 `protobuf:"varint,2,opt,name=parent,proto3" json:"parent,omitempty"`   // where the tree was
-	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`           // the directory that is being emptied
-	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`      // its last name that was dealt with
-	Refused       bool                   `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"` // something had to be left
+	Parent        uint64                 `protobuf:"varint,2,opt,name=parent,proto3" json:"parent,omitempty"`                                 // where the tree was
+	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`                                         // the directory that is being emptied
+	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`                                    // its last name that was dealt with
+	Refused       bool                   `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`                               // something had to be left
+	HeldUntilMs   int64                  `protobuf:"varint,55,opt,name=held_until_ms,json=heldUntilMs,proto3" json:"held_until_ms,omitempty"` // of a clone's staging directory: nothing is removed before this time of the log's clock
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +5167,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5180,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -4911,6 +5218,13 @@ func (x *DataRemoval) GetRefused() bool {
 	return false
 }
 
+func (x *DataRemoval) GetHeldUntilMs() int64 {
+	if x != nil {
+		return x.HeldUntilMs
+	}
+	return 0
+}
+
 type DataExtent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Len           int64                  `protobuf:"varint,1,opt,name=len,proto3" json:"len,omitempty"`
@@ -4922,7 +5236,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4934,7 +5248,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4947,7 +5261,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -4982,7 +5296,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5308,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5321,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -5041,7 +5355,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5367,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5380,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -5087,7 +5401,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5413,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5426,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -5141,7 +5455,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xce\x11\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\x8d\x12\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -5184,7 +5498,9 @@ const file_data_proto_rawDesc = "" +
 	"\fcatalog_step\x18- \x01(\v2\x1e.dc.command.v1.DataCatalogStepH\x00R\vcatalogStep\x12F\n" +
 	"\rsnapshot_list\x18. \x01(\v2\x1f.dc.command.v1.DataSnapshotListH\x00R\fsnapshotList\x12*\n" +
 	"\x03pin\x18/ \x01(\v2\x16.dc.command.v1.DataPinH\x00R\x03pin\x12F\n" +
-	"\rdrop_versions\x180 \x01(\v2\x1f.dc.command.v1.DataDropVersionsH\x00R\fdropVersions\x129\n" +
+	"\rdrop_versions\x180 \x01(\v2\x1f.dc.command.v1.DataDropVersionsH\x00R\fdropVersions\x12=\n" +
+	"\n" +
+	"clone_tree\x187 \x01(\v2\x1c.dc.command.v1.DataCloneTreeH\x00R\tcloneTree\x129\n" +
 	"\bdelegate\x18e \x01(\v2\x1b.dc.command.v1.DataDelegateH\x00R\bdelegate\x120\n" +
 	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
 	"\n" +
@@ -5402,7 +5718,30 @@ const file_data_proto_rawDesc = "" +
 	"\x06to_off\x18\x04 \x01(\x03R\x05toOff\x12\x10\n" +
 	"\x03len\x18\x05 \x01(\x03R\x03len\x124\n" +
 	"\aif_from\x18\x06 \x01(\v2\x1b.dc.command.v1.DataRevisionR\x06ifFrom\x120\n" +
-	"\x05if_to\x18\a \x01(\v2\x1b.dc.command.v1.DataRevisionR\x04ifTo\"\x0f\n" +
+	"\x05if_to\x18\a \x01(\v2\x1b.dc.command.v1.DataRevisionR\x04ifTo\"\xaf\x02\n" +
+	"\rDataCloneTree\x125\n" +
+	"\x04step\x18\x01 \x01(\x0e2!.dc.command.v1.DataCloneTree.StepR\x04step\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x1a\n" +
+	"\bsnapshot\x18\x04 \x01(\x04R\bsnapshot\x127\n" +
+	"\aentries\x18\x05 \x03(\v2\x1d.dc.command.v1.DataCloneEntryR\aentries\"l\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"STEP_BEGIN\x10\x01\x12\r\n" +
+	"\tSTEP_HOLD\x10\x02\x12\r\n" +
+	"\tSTEP_COPY\x10\x03\x12\x0f\n" +
+	"\vSTEP_FINISH\x10\x04\x12\x0f\n" +
+	"\vSTEP_CANCEL\x10\x05\"y\n" +
+	"\x0eDataCloneEntry\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\x04R\x03dir\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
+	"\x04copy\x18\x04 \x01(\x04R\x04copy\x12\x19\n" +
+	"\bcopy_dir\x18\x05 \x01(\x04R\acopyDir\"A\n" +
+	"\x0fDataCloneCursor\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\x0f\n" +
 	"\rDataLockEpoch\"S\n" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
@@ -5495,7 +5834,7 @@ const file_data_proto_rawDesc = "" +
 	"\tSTEP_DROP\x10\x03\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\x9c\x04\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xb4\x04\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -5505,6 +5844,7 @@ const file_data_proto_rawDesc = "" +
 	"\x04gone\x18\x05 \x01(\x04R\x04gone\x12\x14\n" +
 	"\x05moved\x18\x14 \x03(\bR\x05moved\x12\x14\n" +
 	"\x05epoch\x18\x15 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06copies\x187 \x03(\x04R\x06copies\x12\x16\n" +
 	"\x06mended\x18\x16 \x01(\bR\x06mended\x12+\n" +
 	"\x04loan\x18\x17 \x01(\v2\x17.dc.command.v1.DataLoanR\x04loan\x12\x18\n" +
 	"\adecided\x18\x18 \x03(\x06R\adecided\x12/\n" +
@@ -5515,7 +5855,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\xa0\a\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\x82\b\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -5549,7 +5889,9 @@ const file_data_proto_rawDesc = "" +
 	"\vtrash_entry\x18> \x01(\x04R\n" +
 	"trashEntry\x12?\n" +
 	"\fopen_entries\x18? \x03(\v2\x1c.dc.command.v1.DataOpenEntryR\vopenEntries\x12\x1a\n" +
-	"\blinkable\x18\x17 \x01(\bR\blinkable\x12\x16\n" +
+	"\blinkable\x18\x17 \x01(\bR\blinkable\x12\x1b\n" +
+	"\x06cloner\x187 \x01(\rH\x00R\x06cloner\x88\x01\x01\x128\n" +
+	"\acloning\x188 \x01(\v2\x1e.dc.command.v1.DataCloneCursorR\acloning\x12\x16\n" +
 	"\x06listed\x18\x19 \x01(\bR\x06listed\x12\x1e\n" +
 	"\n" +
 	"capability\x18\x18 \x01(\bR\n" +
@@ -5559,19 +5901,21 @@ const file_data_proto_rawDesc = "" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
-	"delegation\"\x81\x01\n" +
+	"delegationB\t\n" +
+	"\a_cloner\"\x81\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\rR\x04type\x12\x18\n" +
 	"\aremoved\x18< \x01(\x10R\aremoved\x123\n" +
-	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"\x98\x01\n" +
+	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"\xbc\x01\n" +
 	"\vDataRemoval\x121\n" +
 	"\x06caller\x18\x01 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x0e\n" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
-	"\arefused\x18\x05 \x01(\bR\arefused\"Q\n" +
+	"\arefused\x18\x05 \x01(\bR\arefused\x12\"\n" +
+	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"Q\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
@@ -5600,158 +5944,166 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_data_proto_goTypes = []any{
-	(DataLeave_Step)(0),      // 0: dc.command.v1.DataLeave.Step
-	(DataArrive_Step)(0),     // 1: dc.command.v1.DataArrive.Step
-	(*DataCommand)(nil),      // 2: dc.command.v1.DataCommand
-	(*DataSettings)(nil),     // 3: dc.command.v1.DataSettings
-	(*DataConfigure)(nil),    // 4: dc.command.v1.DataConfigure
-	(*DataDelegation)(nil),   // 5: dc.command.v1.DataDelegation
-	(*DataDelegations)(nil),  // 6: dc.command.v1.DataDelegations
-	(*DataDelegate)(nil),     // 7: dc.command.v1.DataDelegate
-	(*DataBatch)(nil),        // 8: dc.command.v1.DataBatch
-	(*DataUndelegate)(nil),   // 9: dc.command.v1.DataUndelegate
-	(*DataRows)(nil),         // 10: dc.command.v1.DataRows
-	(*DataCaller)(nil),       // 11: dc.command.v1.DataCaller
-	(*DataMake)(nil),         // 12: dc.command.v1.DataMake
-	(*DataLink)(nil),         // 13: dc.command.v1.DataLink
-	(*DataUnlink)(nil),       // 14: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),        // 15: dc.command.v1.DataPrune
-	(*DataDiscard)(nil),      // 16: dc.command.v1.DataDiscard
-	(*DataExpire)(nil),       // 17: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),    // 18: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),         // 19: dc.command.v1.DataName
-	(*DataRename)(nil),       // 20: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),      // 21: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),     // 22: dc.command.v1.DataLocation
-	(*DataPiece)(nil),        // 23: dc.command.v1.DataPiece
-	(*DataCommit)(nil),       // 24: dc.command.v1.DataCommit
-	(*DataRevision)(nil),     // 25: dc.command.v1.DataRevision
-	(*DataTimes)(nil),        // 26: dc.command.v1.DataTimes
-	(*DataCompact)(nil),      // 27: dc.command.v1.DataCompact
-	(*DataAppend)(nil),       // 28: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),     // 29: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil),  // 30: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),        // 31: dc.command.v1.DataPurge
-	(*DataRepair)(nil),       // 32: dc.command.v1.DataRepair
-	(*DataForget)(nil),       // 33: dc.command.v1.DataForget
-	(*DataGarbage)(nil),      // 34: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),     // 35: dc.command.v1.DataRelocate
-	(*DataMove)(nil),         // 36: dc.command.v1.DataMove
-	(*DataClone)(nil),        // 37: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),    // 38: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil),  // 39: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),       // 40: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),      // 41: dc.command.v1.DataPlanner
-	(*DataLend)(nil),         // 42: dc.command.v1.DataLend
-	(*DataLoan)(nil),         // 43: dc.command.v1.DataLoan
-	(*DataRow)(nil),          // 44: dc.command.v1.DataRow
-	(*DataSettle)(nil),       // 45: dc.command.v1.DataSettle
-	(*DataRecall)(nil),       // 46: dc.command.v1.DataRecall
-	(*DataSettled)(nil),      // 47: dc.command.v1.DataSettled
-	(*DataShare)(nil),        // 48: dc.command.v1.DataShare
-	(*DataPlace)(nil),        // 49: dc.command.v1.DataPlace
-	(*DataLeave)(nil),        // 50: dc.command.v1.DataLeave
-	(*DataArrive)(nil),       // 51: dc.command.v1.DataArrive
-	(*DataFence)(nil),        // 52: dc.command.v1.DataFence
-	(*DataResult)(nil),       // 53: dc.command.v1.DataResult
-	(*DataInode)(nil),        // 54: dc.command.v1.DataInode
-	(*DataDentry)(nil),       // 55: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),      // 56: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),       // 57: dc.command.v1.DataExtent
-	(*DataBlock)(nil),        // 58: dc.command.v1.DataBlock
-	(*DataLocks)(nil),        // 59: dc.command.v1.DataLocks
-	(*DataUsage)(nil),        // 60: dc.command.v1.DataUsage
-	(*DataCatalogStep)(nil),  // 61: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil), // 62: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),          // 63: dc.command.v1.DataPin
-	(*DataDropVersions)(nil), // 64: dc.command.v1.DataDropVersions
+	(DataCloneTree_Step)(0),  // 0: dc.command.v1.DataCloneTree.Step
+	(DataLeave_Step)(0),      // 1: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),     // 2: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),      // 3: dc.command.v1.DataCommand
+	(*DataSettings)(nil),     // 4: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),    // 5: dc.command.v1.DataConfigure
+	(*DataDelegation)(nil),   // 6: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil),  // 7: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),     // 8: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),        // 9: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),   // 10: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),         // 11: dc.command.v1.DataRows
+	(*DataCaller)(nil),       // 12: dc.command.v1.DataCaller
+	(*DataMake)(nil),         // 13: dc.command.v1.DataMake
+	(*DataLink)(nil),         // 14: dc.command.v1.DataLink
+	(*DataUnlink)(nil),       // 15: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),        // 16: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),      // 17: dc.command.v1.DataDiscard
+	(*DataExpire)(nil),       // 18: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),    // 19: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),         // 20: dc.command.v1.DataName
+	(*DataRename)(nil),       // 21: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),      // 22: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),     // 23: dc.command.v1.DataLocation
+	(*DataPiece)(nil),        // 24: dc.command.v1.DataPiece
+	(*DataCommit)(nil),       // 25: dc.command.v1.DataCommit
+	(*DataRevision)(nil),     // 26: dc.command.v1.DataRevision
+	(*DataTimes)(nil),        // 27: dc.command.v1.DataTimes
+	(*DataCompact)(nil),      // 28: dc.command.v1.DataCompact
+	(*DataAppend)(nil),       // 29: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),     // 30: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),  // 31: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),        // 32: dc.command.v1.DataPurge
+	(*DataRepair)(nil),       // 33: dc.command.v1.DataRepair
+	(*DataForget)(nil),       // 34: dc.command.v1.DataForget
+	(*DataGarbage)(nil),      // 35: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),     // 36: dc.command.v1.DataRelocate
+	(*DataMove)(nil),         // 37: dc.command.v1.DataMove
+	(*DataClone)(nil),        // 38: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),    // 39: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),   // 40: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),  // 41: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),    // 42: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),  // 43: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),       // 44: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),      // 45: dc.command.v1.DataPlanner
+	(*DataLend)(nil),         // 46: dc.command.v1.DataLend
+	(*DataLoan)(nil),         // 47: dc.command.v1.DataLoan
+	(*DataRow)(nil),          // 48: dc.command.v1.DataRow
+	(*DataSettle)(nil),       // 49: dc.command.v1.DataSettle
+	(*DataRecall)(nil),       // 50: dc.command.v1.DataRecall
+	(*DataSettled)(nil),      // 51: dc.command.v1.DataSettled
+	(*DataShare)(nil),        // 52: dc.command.v1.DataShare
+	(*DataPlace)(nil),        // 53: dc.command.v1.DataPlace
+	(*DataLeave)(nil),        // 54: dc.command.v1.DataLeave
+	(*DataArrive)(nil),       // 55: dc.command.v1.DataArrive
+	(*DataFence)(nil),        // 56: dc.command.v1.DataFence
+	(*DataResult)(nil),       // 57: dc.command.v1.DataResult
+	(*DataInode)(nil),        // 58: dc.command.v1.DataInode
+	(*DataDentry)(nil),       // 59: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),      // 60: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),       // 61: dc.command.v1.DataExtent
+	(*DataBlock)(nil),        // 62: dc.command.v1.DataBlock
+	(*DataLocks)(nil),        // 63: dc.command.v1.DataLocks
+	(*DataUsage)(nil),        // 64: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),  // 65: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil), // 66: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),          // 67: dc.command.v1.DataPin
+	(*DataDropVersions)(nil), // 68: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
-	11, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	43, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	16, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
-	12, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	13, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	14, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	20, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	21, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	24, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	28, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	29, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	30, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	31, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	33, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	35, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	37, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	38, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	39, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	15, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	32, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	40, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	42, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	45, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	46, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	47, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	50, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	51, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	41, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	27, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	17, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
-	4,  // 30: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	61, // 31: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	62, // 32: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	63, // 33: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	64, // 34: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
-	7,  // 35: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	8,  // 36: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	9,  // 37: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	3,  // 38: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	5,  // 39: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	5,  // 40: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	2,  // 41: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	44, // 42: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	56, // 43: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	19, // 44: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	22, // 45: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	23, // 46: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	26, // 47: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	25, // 48: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	22, // 49: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	23, // 50: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	22, // 51: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	60, // 52: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	60, // 53: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	34, // 54: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	36, // 55: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	25, // 56: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	25, // 57: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	44, // 58: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	44, // 59: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	43, // 60: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	49, // 61: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	50, // 62: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 63: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 64: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	44, // 65: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	22, // 66: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	52, // 67: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	54, // 68: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	43, // 69: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	19, // 70: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	56, // 71: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	5,  // 72: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	18, // 73: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	3,  // 74: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	11, // 75: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	11, // 76: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	77, // [77:77] is the sub-list for method output_type
-	77, // [77:77] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	12, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	47, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	17, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	13, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	14, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	15, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	21, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	22, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	25, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	29, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	30, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	31, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	32, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	34, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	36, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	38, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	42, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	43, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	16, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	33, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	44, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	46, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	49, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	50, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	51, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	54, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	55, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	45, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	28, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	18, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	5,  // 30: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	65, // 31: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	66, // 32: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	67, // 33: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	68, // 34: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	39, // 35: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	8,  // 36: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	9,  // 37: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	10, // 38: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	4,  // 39: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	6,  // 40: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	6,  // 41: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 42: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	48, // 43: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	60, // 44: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	20, // 45: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	23, // 46: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	24, // 47: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	27, // 48: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	26, // 49: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	23, // 50: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	24, // 51: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	23, // 52: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	64, // 53: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	64, // 54: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	35, // 55: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	37, // 56: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	26, // 57: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	26, // 58: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 59: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	40, // 60: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	48, // 61: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	48, // 62: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	47, // 63: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	53, // 64: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	54, // 65: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 66: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 67: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	48, // 68: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	23, // 69: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	56, // 70: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	58, // 71: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	47, // 72: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	20, // 73: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	60, // 74: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	6,  // 75: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	19, // 76: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	41, // 77: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	4,  // 78: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	12, // 79: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	12, // 80: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	81, // [81:81] is the sub-list for method output_type
+	81, // [81:81] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -5793,6 +6145,7 @@ func file_data_proto_init() {
 		(*DataCommand_SnapshotList)(nil),
 		(*DataCommand_Pin)(nil),
 		(*DataCommand_DropVersions)(nil),
+		(*DataCommand_CloneTree)(nil),
 		(*DataCommand_Delegate)(nil),
 		(*DataCommand_Batch)(nil),
 		(*DataCommand_Undelegate)(nil),
@@ -5801,14 +6154,15 @@ func file_data_proto_init() {
 	file_data_proto_msgTypes[10].OneofWrappers = []any{}
 	file_data_proto_msgTypes[19].OneofWrappers = []any{}
 	file_data_proto_msgTypes[24].OneofWrappers = []any{}
-	file_data_proto_msgTypes[40].OneofWrappers = []any{}
+	file_data_proto_msgTypes[43].OneofWrappers = []any{}
+	file_data_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   59,
+			NumEnums:      3,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -29,6 +29,7 @@ func init() {
 			"Data/SetAttr", "Data/SetXattr", "Data/RemoveXattr", "Data/Commit", "Data/Append", "Data/Clone",
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
 			"Data/Configure",
+			"Data/CloneTree",
 		},
 		whileBusy: {
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
@@ -49,6 +50,7 @@ func init() {
 	workerSuites["data"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerFiles(t, w)
 		f.reads()
+		f.clones()
 		f.changes()
 		f.jobsDir()
 		f.blockReads()

@@ -272,6 +272,16 @@ func (c *Cache) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone
 	return c.Data.RemoveTree(ctx, dir, name)
 }
 
+// CloneTree copies a file or tree, after this node's earlier changes. It is never deferred.
+func (c *Cache) CloneTree(ctx context.Context, clone file.TreeClone) error {
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if err := c.passOn(bounded, newEntry(clone.Dir)); err != nil {
+		return err
+	}
+	return c.Data.CloneTree(ctx, clone)
+}
+
 // Configure changes the settings of a tree, and acknowledges a loss that it had before the call. It is never deferred.
 func (c *Cache) Configure(ctx context.Context, dir file.Ino, s file.Settings) error {
 	acknowledges := s.Writeback != file.Inherited && c.failure(dir) != nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 
 	"missingos/srv/dc"
@@ -62,6 +63,7 @@ type readOnly struct {
 	rd storage.Reader
 }
 
+func (r readOnly) Clock() int64                                  { return math.MaxInt64 / 2 } // no removal is held back
 func (r readOnly) Get(k []byte) ([]byte, bool)                   { return r.rd.Get(k) }
 func (r readOnly) Scan(s storage.Span) iter.Seq2[[]byte, []byte] { return r.rd.Scan(s) }
 

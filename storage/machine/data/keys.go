@@ -14,6 +14,7 @@ const (
 	kindBlock   = 'B' // block id -> DataBlock
 	kindExtent  = 'C' // inode, offset -> DataExtent
 	kindDentry  = 'D' // directory, name -> DataDentry
+	kindTimed   = 'E' // directory -> nothing; only while it has a schedule of snapshots
 	kindGarbage = 'G' // node, block id -> time of deletion
 	kindHolders = 'H' // -> DataDelegations; only while there are any
 	kindInode   = 'I' // inode -> DataInode
@@ -58,7 +59,9 @@ func delegationsKey() []byte { return key(kindHolders, 0) }
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
-var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindVersion, kindXattr, kindTrash}
+var inodeKinds = []byte{
+	kindExtent, kindDentry, kindTimed, kindInode, kindLink, kindOrphan, kindRemoval, kindVersion, kindXattr, kindTrash,
+}
 
 // ownerOf gives the inode that a key, or all keys that begin so, belong to.
 func ownerOf(k []byte) (_ file.Ino, ok bool) {

@@ -37,7 +37,7 @@ func Needs(c *command.DataCommand) uint32 {
 	}
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Configure, *command.DataCommand_Delegate, *command.DataCommand_Batch,
-		*command.DataCommand_Undelegate:
+		*command.DataCommand_Undelegate, *command.DataCommand_CloneTree:
 		return WritebackVersion
 	case *command.DataCommand_CatalogStep, *command.DataCommand_SnapshotList, *command.DataCommand_Pin,
 		*command.DataCommand_DropVersions:
@@ -101,7 +101,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	}
 	o := newOperation(tx, c)
 	run := o.whole
-	if o.share.Spread() || len(o.delegations) > 0 {
+	if o.share.Spread() || len(o.delegations) > 0 || c.GetCloneTree() != nil {
 		run = o.among
 	}
 	res, err := run(c)
@@ -188,6 +188,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.relocate(op.Relocate)
 	case *command.DataCommand_Clone:
 		return o.clone(op.Clone)
+	case *command.DataCommand_CloneTree:
+		return o.cloneTree(op.CloneTree)
 	case *command.DataCommand_LockEpoch:
 		return o.lockEpoch()
 	case *command.DataCommand_LockSession:

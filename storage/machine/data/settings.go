@@ -19,6 +19,7 @@ func (o *operation) configure(c *command.DataConfigure) (*command.DataResult, er
 	if err := needOwner(op, dir, o.who); err != nil {
 		return nil, err
 	}
+	o.listSchedule(dir, c.Settings)
 	dir.Settings = changedSettings(dir.Settings, c.Settings)
 	if err := o.updateTrash(dir); err != nil {
 		return nil, err

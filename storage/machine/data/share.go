@@ -137,7 +137,7 @@ func Borrows(c *command.DataCommand) bool {
 	case *command.DataCommand_Make, *command.DataCommand_Link, *command.DataCommand_Unlink, *command.DataCommand_Rename, *command.DataCommand_Prune:
 		return true
 	}
-	return c.GetExpire() != nil
+	return c.GetExpire() != nil || c.GetCloneTree() != nil
 }
 
 // anchors gives the inodes that c must find in the group itself.
@@ -165,6 +165,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.RemoveXattr.Ino}
 	case *command.DataCommand_Clone:
 		return []uint64{op.Clone.To, op.Clone.From}
+	case *command.DataCommand_CloneTree:
+		return cloneAnchors(op.CloneTree)
 	case *command.DataCommand_Prune:
 		return []uint64{op.Prune.Top}
 	}

@@ -75,7 +75,10 @@ func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
 		return &command.DataResult{}, nil
 	}
 	decode("removal", b, p.row)
-	o.who = p.row.Caller
+	if p.row.HeldUntilMs > 0 && p.row.HeldUntilMs > o.tx.Clock() { // a clone has renewed it meanwhile
+		return &command.DataResult{}, nil
+	}
+	o.who, p.row.HeldUntilMs = p.row.Caller, 0
 	res := p.step()
 	if res.More {
 		o.tx.Set(removalKey(p.top), encode(p.row))

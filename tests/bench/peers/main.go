@@ -151,6 +151,7 @@ var sections = []section{
 	{"get", gets},
 	{"lock", locks},
 	{"watch", watches},
+	{"snapshots", snapshots},
 	{"memory", memory},
 	{"gap", gaps},
 }
