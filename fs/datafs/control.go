@@ -24,6 +24,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 	dir, key := file.Ino(node), fmt.Sprintf(controlKey, node)
 	children := []synth.Named{
 		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
+		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
 	}
 	if dir == file.Root {

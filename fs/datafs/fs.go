@@ -65,6 +65,8 @@ type FS struct {
 
 // shared is what all connections of a node have in common.
 type shared struct {
+	watches watchCount
+
 	cfg        Config
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims

@@ -161,7 +161,8 @@ func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (ow
 func attrOf(a *dcpb.DataAttr) file.Attr {
 	return file.Attr{
 		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
-		Size: a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
+		Layout: file.Layout(a.GetLayout()),
+		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
 		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
 		Settings: a.GetSettings().Settings(),

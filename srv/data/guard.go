@@ -37,6 +37,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_ListXattr_FullMethodName:   user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Path_FullMethodName:        user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Tally_FullMethodName:       user(guard.For(s.checkTally)),
+		dcpb.Data_Changes_FullMethodName:     user(s.onInode(file.MayRead)),
 		dcpb.Data_Make_FullMethodName:        user(s.onName(false)),
 		dcpb.Data_Unlink_FullMethodName:      user(s.onName(false)),
 		dcpb.Data_RemoveTree_FullMethodName:  user(s.onName(true)),

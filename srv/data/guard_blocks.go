@@ -81,7 +81,7 @@ func (s *Service) checkLocation(c *guard.Call, l *dcpb.DataLocation) error {
 		return err
 	}
 	distinct := len(slices.Compact(slices.Sorted(slices.Values(l.Nodes))))
-	placed := distinct == len(l.Nodes) && distinct > 0 && distinct <= file.Replicas
+	placed := distinct == len(l.Nodes) && distinct > 0 && distinct <= file.MaxReplicas
 	if !placed || l.Size == 0 || l.Size > dc.MaxBlockBytes {
 		return dc.Errorf(dc.Invalid, "write", "", "a block of %d bytes on the nodes %v", l.Size, l.Nodes)
 	}

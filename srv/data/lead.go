@@ -50,6 +50,8 @@ type term struct {
 
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
+	relayout  chan struct{}                 // inodes have been queued
+	changes   *changeLog
 	told      told
 	unsent    unsent
 	moves     chan move
@@ -77,6 +79,7 @@ func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
 	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
+	t.relayout, t.changes = make(chan struct{}, 1), newChangeLog()
 	t.worn.init()
 	t.catalog, t.unreviewed.kick = s.newCatalog(r), make(chan struct{}, 1)
 	t.rescheduled, t.cataloged = make(chan struct{}, 1), make(chan struct{}, 1)
@@ -98,6 +101,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendTrash(ctx, r, t) })
+	beside.Go(func() { s.tendLayouts(ctx, r, t) })
+	beside.Go(func() { s.tendChanges(ctx, r, t.changes) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
 	beside.Go(func() { s.tendCatalog(ctx, t.catalog) })
 	beside.Go(func() { s.tendVersions(ctx, r, &t.unreviewed) })

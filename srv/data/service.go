@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -67,6 +68,7 @@ type Service struct {
 
 	leaders replica.Leaders[term]
 	foreign ancestorCache
+	watched atomic.Int32 // how many groups keep a log of changes here
 
 	mu     sync.Mutex
 	opens  map[dc.GroupID]*opens
@@ -120,7 +122,7 @@ func (s *Service) SetPlanner(c PlannerConfig) { s.cfg.Planner = c }
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
 		Name:       dc.KindData,
-		Machine:    data.New,
+		Machine:    func() storage.Machine { return data.Watched(func() bool { return s.watched.Load() > 0 }) },
 		Lead:       s.lead,
 		Applied:    s.applied,
 		Applying:   s.applying,
@@ -139,6 +141,14 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	t.hearSnapshots(events)
 	t.unsent.hear(events)
 	t.hearSchedules(events)
+	for _, e := range events {
+		switch e := e.(type) {
+		case data.RelayoutQueued, data.Arrived:
+			wake(t.relayout)
+		case data.Changes:
+			t.changes.record(e)
+		}
+	}
 	if t.care != nil {
 		t.care.hear(events)
 	}
@@ -324,6 +334,7 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, IsTrash: data.IsTrash(in),
-		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
+		Layout: uint32(data.LayoutOf(in)),
+		Acl:    data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
 	}
 }

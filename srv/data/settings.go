@@ -3,6 +3,7 @@ package data
 import (
 	"context"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
@@ -18,7 +19,11 @@ func (s *Service) Configure(ctx context.Context, q *dcpb.DataConfigureRequest) (
 	}
 	c := &command.DataConfigure{Ino: q.Ino, Settings: data.StoredSettings(change)}
 	op := &command.DataCommand_Configure{Configure: c}
-	return s.change(ctx, "configure", q.Header, q.Now, &command.DataCommand{Op: op})
+	out, err := s.change(ctx, "configure", q.Header, q.Now, &command.DataCommand{Op: op})
+	if err == nil && data.ChangesLayout(c.Settings) {
+		s.awaitLayouts(ctx, dc.GroupID(q.Header.GetGroup()))
+	}
+	return out, err
 }
 
 // checkConfigure requires the right to write all that the settings hold for.

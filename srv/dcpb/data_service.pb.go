@@ -103,6 +103,7 @@ type DataAttr struct {
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
 	Trash         uint64                 `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"` // a directory's own
 	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`    // a file.Layout
 	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`          // has access control lists
 	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`    // has extended attributes
 	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"` // a directory's own
@@ -250,6 +251,13 @@ func (x *DataAttr) GetIsTrash() bool {
 		return x.IsTrash
 	}
 	return false
+}
+
+func (x *DataAttr) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
 }
 
 func (x *DataAttr) GetAcl() bool {
@@ -5305,6 +5313,8 @@ type DataCopies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copies        uint32                 `protobuf:"varint,1,opt,name=copies,proto3" json:"copies,omitempty"`
 	Blocks        uint64                 `protobuf:"varint,2,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	Custom        uint64                 `protobuf:"varint,40,opt,name=custom,proto3" json:"custom,omitempty"`                        // of those, the ones that should have another number of copies than the default
+	CustomFew     uint64                 `protobuf:"varint,41,opt,name=custom_few,json=customFew,proto3" json:"custom_few,omitempty"` // of custom, the ones that have too few
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5349,6 +5359,20 @@ func (x *DataCopies) GetCopies() uint32 {
 func (x *DataCopies) GetBlocks() uint64 {
 	if x != nil {
 		return x.Blocks
+	}
+	return 0
+}
+
+func (x *DataCopies) GetCustom() uint64 {
+	if x != nil {
+		return x.Custom
+	}
+	return 0
+}
+
+func (x *DataCopies) GetCustomFew() uint64 {
+	if x != nil {
+		return x.CustomFew
 	}
 	return 0
 }
@@ -6276,9 +6300,10 @@ type BlockPutRequest struct {
 	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
 	Size          uint32                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
-	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`  // file.Sums of the whole block; none from a node before 0.10
-	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // a node to pass the block on to; nodes before 0.10 do not
-	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"` // of PutSmall: answer when the block is on disk
+	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`                   // file.Sums of the whole block; none from a node before 0.10
+	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`                  // a node to pass the block on to; nodes before 0.10 do not
+	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"`                  // of PutSmall: answer when the block is on disk
+	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6365,6 +6390,13 @@ func (x *BlockPutRequest) GetNext() uint64 {
 func (x *BlockPutRequest) GetSync() bool {
 	if x != nil {
 		return x.Sync
+	}
+	return false
+}
+
+func (x *BlockPutRequest) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
 	}
 	return false
 }
@@ -6998,7 +7030,8 @@ type BlockFetch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Block         []byte                 `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"` // to fetch it from, best first
+	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`         // to fetch it from, best first
+	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7052,6 +7085,13 @@ func (x *BlockFetch) GetNodes() []uint64 {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *BlockFetch) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
 }
 
 type BlockFetchReply struct {
@@ -7638,7 +7678,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xc6\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xde\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7656,7 +7696,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x14\n" +
 	"\x05trash\x18< \x01(\x04R\x05trash\x12\x19\n" +
-	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x10\n" +
+	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x16\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
 	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\"\xa1\x02\n" +
@@ -8079,11 +8120,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06wanted\x18\x13 \x01(\x04R\x06wanted\x12\x1d\n" +
 	"\n" +
 	"rate_limit\x18\x14 \x01(\x03R\trateLimit\x121\n" +
-	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"<\n" +
+	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"s\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +
-	"\x06blocks\x18\x02 \x01(\x04R\x06blocks\"\x9f\x01\n" +
+	"\x06blocks\x18\x02 \x01(\x04R\x06blocks\x12\x16\n" +
+	"\x06custom\x18( \x01(\x04R\x06custom\x12\x1d\n" +
+	"\n" +
+	"custom_few\x18) \x01(\x04R\tcustomFew\"\x9f\x01\n" +
 	"\tDataStore\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -8161,7 +8205,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12-\n" +
 	"\awaiting\x18\x02 \x03(\v2\x13.dc.v1.DataFileLockR\awaiting\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x04R\amissing\"\xc4\x01\n" +
+	"\amissing\x18\x04 \x01(\x04R\amissing\"\xe8\x01\n" +
 	"\x0fBlockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -8170,7 +8214,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x06 \x01(\fR\x04sums\x12\x12\n" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
-	"\x04sync\x18\b \x01(\bR\x04sync\"'\n" +
+	"\x04sync\x18\b \x01(\bR\x04sync\x12\"\n" +
+	"\funcompressed\x18( \x01(\bR\funcompressed\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
 	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xd8\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
@@ -8206,12 +8251,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05sizes\x18\x01 \x03(\rR\x05sizes\"e\n" +
 	"\x11BlockFetchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"L\n" +
+	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"p\n" +
 	"\n" +
 	"BlockFetch\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\">\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\"\n" +
+	"\funcompressed\x18( \x01(\bR\funcompressed\">\n" +
 	"\x0fBlockFetchReply\x12+\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x13.dc.v1.BlockFetchedR\x06blocks\"4\n" +
 	"\fBlockFetched\x12\x12\n" +
@@ -8254,14 +8300,16 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xa4\x1a\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xa1\x1b\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
 	"\x04Open\x12\x16.dc.v1.DataOpenRequest\x1a\x17.dc.v1.DataContentReply\x12=\n" +
 	"\aContent\x12\x19.dc.v1.DataContentRequest\x1a\x17.dc.v1.DataContentReply\x124\n" +
 	"\x04List\x12\x16.dc.v1.DataListRequest\x1a\x14.dc.v1.DataListReply\x127\n" +
-	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12<\n" +
+	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12=\n" +
+	"\aChanges\x12\x19.dc.v1.DataChangesRequest\x1a\x17.dc.v1.DataChangesReply\x12<\n" +
+	"\aLineage\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12<\n" +
 	"\bReadlink\x12\x16.dc.v1.DataStatRequest\x1a\x18.dc.v1.DataReadlinkReply\x12:\n" +
 	"\bGetXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x15.dc.v1.DataXattrReply\x12>\n" +
 	"\tListXattr\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataListXattrReply\x127\n" +
@@ -8453,20 +8501,22 @@ var file_data_service_proto_goTypes = []any{
 	(*DataAncestorsReply)(nil),        // 109: dc.v1.DataAncestorsReply
 	(*DataSettings)(nil),              // 110: dc.v1.DataSettings
 	(*Header)(nil),                    // 111: dc.v1.Header
-	(*DataCloneTreeRequest)(nil),      // 112: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 113: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 114: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 115: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 116: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 117: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 118: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 119: dc.v1.DataWriteBackRequest
-	(*DataCloneTreeReply)(nil),        // 120: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 121: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 122: dc.v1.DataSnapshotStepReply
-	(*DataDelegateReply)(nil),         // 123: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 124: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 125: dc.v1.DataWriteBackReply
+	(*DataChangesRequest)(nil),        // 112: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 113: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 114: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 115: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 116: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 117: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 118: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 119: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 120: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 121: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 122: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 123: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 124: dc.v1.DataSnapshotStepReply
+	(*DataDelegateReply)(nil),         // 125: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 126: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 127: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
 	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
@@ -8566,136 +8616,140 @@ var file_data_service_proto_depIdxs = []int32{
 	15,  // 94: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
 	17,  // 95: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
 	43,  // 96: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 97: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 98: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 99: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 100: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	48,  // 101: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	49,  // 102: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	51,  // 103: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	51,  // 104: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	52,  // 105: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	53,  // 106: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	56,  // 107: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	57,  // 108: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	58,  // 109: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	112, // 110: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 111: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 112: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	59,  // 113: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	61,  // 114: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	63,  // 115: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	65,  // 116: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	68,  // 117: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	71,  // 118: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 119: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 120: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 121: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	75,  // 122: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	79,  // 123: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	79,  // 124: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	79,  // 125: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	81,  // 126: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	83,  // 127: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 128: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 129: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 130: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 131: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 132: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 133: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	46,  // 134: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	107, // 135: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 136: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	113, // 137: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	113, // 138: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	113, // 139: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	114, // 140: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	115, // 141: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	116, // 142: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	117, // 143: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	118, // 144: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	119, // 145: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	85,  // 146: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	85,  // 147: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	87,  // 148: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	87,  // 149: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	89,  // 150: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	91,  // 151: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	93,  // 152: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	95,  // 153: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	97,  // 154: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	101, // 155: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	103, // 156: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	105, // 157: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 158: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 159: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 160: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 161: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 162: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	45,  // 163: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	21,  // 164: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 165: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 166: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 167: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 168: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 169: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 170: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 171: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 172: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 173: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 174: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 175: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 176: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	120, // 177: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 178: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 179: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	60,  // 180: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	62,  // 181: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	64,  // 182: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	66,  // 183: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	70,  // 184: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	72,  // 185: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 186: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 187: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 188: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	76,  // 189: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	80,  // 190: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	80,  // 191: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	80,  // 192: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	82,  // 193: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	84,  // 194: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 195: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 196: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 197: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 198: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 199: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 200: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	47,  // 201: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	108, // 202: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	109, // 203: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	121, // 204: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	121, // 205: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	121, // 206: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 207: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	122, // 208: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 209: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	123, // 210: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	124, // 211: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	125, // 212: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	86,  // 213: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	86,  // 214: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	88,  // 215: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	88,  // 216: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	90,  // 217: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	92,  // 218: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	94,  // 219: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	96,  // 220: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	99,  // 221: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	102, // 222: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	104, // 223: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	106, // 224: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	158, // [158:225] is the sub-list for method output_type
-	91,  // [91:158] is the sub-list for method input_type
+	112, // 97: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 98: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 99: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 100: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 101: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 102: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	48,  // 103: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	49,  // 104: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	51,  // 105: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	51,  // 106: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	52,  // 107: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	53,  // 108: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	56,  // 109: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	57,  // 110: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	58,  // 111: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	113, // 112: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 113: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 114: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	59,  // 115: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	61,  // 116: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	63,  // 117: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	65,  // 118: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	68,  // 119: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	71,  // 120: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 121: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 122: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 123: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	75,  // 124: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	79,  // 125: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	79,  // 126: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	79,  // 127: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	81,  // 128: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	83,  // 129: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 130: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 131: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 132: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 133: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 134: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 135: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	46,  // 136: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	107, // 137: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 138: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	114, // 139: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	114, // 140: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	114, // 141: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	115, // 142: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	116, // 143: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	117, // 144: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	118, // 145: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	119, // 146: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	120, // 147: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	85,  // 148: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	85,  // 149: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	87,  // 150: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	87,  // 151: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	89,  // 152: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	91,  // 153: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	93,  // 154: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	95,  // 155: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	97,  // 156: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	101, // 157: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	103, // 158: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	105, // 159: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 160: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 161: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 162: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 163: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 164: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	45,  // 165: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	121, // 166: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	109, // 167: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 168: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 169: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 170: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 171: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 172: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 173: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 174: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 176: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 177: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 178: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 179: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 180: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	122, // 181: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 182: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 183: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	60,  // 184: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	62,  // 185: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	64,  // 186: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	66,  // 187: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	70,  // 188: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	72,  // 189: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 190: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 191: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 192: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	76,  // 193: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	80,  // 194: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	80,  // 195: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	80,  // 196: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	82,  // 197: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	84,  // 198: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 199: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 200: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 201: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 202: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 203: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 204: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	47,  // 205: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	108, // 206: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	109, // 207: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	123, // 208: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 209: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 210: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 211: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	124, // 212: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 213: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	125, // 214: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	126, // 215: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	127, // 216: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	86,  // 217: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	86,  // 218: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	88,  // 219: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	88,  // 220: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	90,  // 221: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	92,  // 222: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	94,  // 223: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	96,  // 224: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	99,  // 225: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	102, // 226: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	104, // 227: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	106, // 228: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	160, // [160:229] is the sub-list for method output_type
+	91,  // [91:160] is the sub-list for method input_type
 	91,  // [91:91] is the sub-list for extension type_name
 	91,  // [91:91] is the sub-list for extension extendee
 	0,   // [0:91] is the sub-list for field type_name
@@ -8708,6 +8762,7 @@ func file_data_service_proto_init() {
 	}
 	file_data_snapshot_proto_init()
 	file_data_clone_proto_init()
+	file_data_watch_proto_init()
 	file_data_writeback_proto_init()
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}

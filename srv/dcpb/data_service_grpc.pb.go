@@ -28,6 +28,8 @@ const (
 	Data_Content_FullMethodName        = "/dc.v1.Data/Content"
 	Data_List_FullMethodName           = "/dc.v1.Data/List"
 	Data_Tally_FullMethodName          = "/dc.v1.Data/Tally"
+	Data_Changes_FullMethodName        = "/dc.v1.Data/Changes"
+	Data_Lineage_FullMethodName        = "/dc.v1.Data/Lineage"
 	Data_Readlink_FullMethodName       = "/dc.v1.Data/Readlink"
 	Data_GetXattr_FullMethodName       = "/dc.v1.Data/GetXattr"
 	Data_ListXattr_FullMethodName      = "/dc.v1.Data/ListXattr"
@@ -90,6 +92,10 @@ type DataClient interface {
 	List(ctx context.Context, in *DataListRequest, opts ...grpc.CallOption) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataTallyReply, error)
+	// Changes gives the group's next changes below a directory. Since 0.12.
+	Changes(ctx context.Context, in *DataChangesRequest, opts ...grpc.CallOption) (*DataChangesReply, error)
+	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
+	Lineage(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
 	Readlink(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataReadlinkReply, error)
 	GetXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataXattrReply, error)
 	ListXattr(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataListXattrReply, error)
@@ -237,6 +243,26 @@ func (c *dataClient) Tally(ctx context.Context, in *DataTallyRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataTallyReply)
 	err := c.cc.Invoke(ctx, Data_Tally_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Changes(ctx context.Context, in *DataChangesRequest, opts ...grpc.CallOption) (*DataChangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataChangesReply)
+	err := c.cc.Invoke(ctx, Data_Changes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Lineage(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAncestorsReply)
+	err := c.cc.Invoke(ctx, Data_Lineage_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -747,6 +773,10 @@ type DataServer interface {
 	List(context.Context, *DataListRequest) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error)
+	// Changes gives the group's next changes below a directory. Since 0.12.
+	Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error)
+	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
+	Lineage(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
 	Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error)
 	GetXattr(context.Context, *DataXattrRequest) (*DataXattrReply, error)
 	ListXattr(context.Context, *DataStatRequest) (*DataListXattrReply, error)
@@ -857,6 +887,12 @@ func (UnimplementedDataServer) List(context.Context, *DataListRequest) (*DataLis
 }
 func (UnimplementedDataServer) Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Tally not implemented")
+}
+func (UnimplementedDataServer) Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
+}
+func (UnimplementedDataServer) Lineage(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Lineage not implemented")
 }
 func (UnimplementedDataServer) Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Readlink not implemented")
@@ -1130,6 +1166,42 @@ func _Data_Tally_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Tally(ctx, req.(*DataTallyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Changes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Changes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Changes(ctx, req.(*DataChangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Lineage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Lineage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Lineage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Lineage(ctx, req.(*DataStatRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2035,6 +2107,14 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Tally",
 			Handler:    _Data_Tally_Handler,
+		},
+		{
+			MethodName: "Changes",
+			Handler:    _Data_Changes_Handler,
+		},
+		{
+			MethodName: "Lineage",
+			Handler:    _Data_Lineage_Handler,
 		},
 		{
 			MethodName: "Readlink",

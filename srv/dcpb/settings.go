@@ -29,3 +29,11 @@ func (m *DataSettings) Settings() file.Settings {
 		SnapshotEvery: time.Duration(m.SnapshotEveryNs), SnapshotKeep: m.SnapshotKeep,
 	}
 }
+
+// Few returns how many of the blocks have too few copies, if those with the default layout should have wanted.
+func (c *DataCopies) Few(wanted uint64) uint64 {
+	if uint64(c.Copies) < wanted {
+		return c.Blocks - c.Custom + c.CustomFew
+	}
+	return c.CustomFew
+}

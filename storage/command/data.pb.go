@@ -79,7 +79,7 @@ func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataCloneTree_Step.Descriptor instead.
 func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36, 0}
+	return file_data_proto_rawDescGZIP(), []int{40, 0}
 }
 
 type DataLeave_Step int32
@@ -137,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51, 0}
+	return file_data_proto_rawDescGZIP(), []int{55, 0}
 }
 
 type DataArrive_Step int32
@@ -189,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52, 0}
+	return file_data_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type DataCommand struct {
@@ -236,6 +236,7 @@ type DataCommand struct {
 	//	*DataCommand_Planner
 	//	*DataCommand_Compact
 	//	*DataCommand_Expire
+	//	*DataCommand_Relayout
 	//	*DataCommand_Configure
 	//	*DataCommand_CatalogStep
 	//	*DataCommand_SnapshotList
@@ -586,6 +587,15 @@ func (x *DataCommand) GetExpire() *DataExpire {
 	return nil
 }
 
+func (x *DataCommand) GetRelayout() *DataRelayout {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Relayout); ok {
+			return x.Relayout
+		}
+	}
+	return nil
+}
+
 func (x *DataCommand) GetConfigure() *DataConfigure {
 	if x != nil {
 		if x, ok := x.Op.(*DataCommand_Configure); ok {
@@ -781,6 +791,10 @@ type DataCommand_Expire struct {
 	Expire *DataExpire `protobuf:"bytes,62,opt,name=expire,proto3,oneof"`
 }
 
+type DataCommand_Relayout struct {
+	Relayout *DataRelayout `protobuf:"bytes,41,opt,name=relayout,proto3,oneof"`
+}
+
 type DataCommand_Configure struct {
 	Configure *DataConfigure `protobuf:"bytes,100,opt,name=configure,proto3,oneof"`
 }
@@ -871,6 +885,8 @@ func (*DataCommand_Compact) isDataCommand_Op() {}
 
 func (*DataCommand_Expire) isDataCommand_Op() {}
 
+func (*DataCommand_Relayout) isDataCommand_Op() {}
+
 func (*DataCommand_Configure) isDataCommand_Op() {}
 
 func (*DataCommand_CatalogStep) isDataCommand_Op() {}
@@ -895,12 +911,13 @@ type DataSettings struct {
 	Writeback *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
 	Compress  *bool                  `protobuf:"varint,2,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
 	// The numbers are those of file.Settings: 0 is not set, and -1 is file.None.
-	Replicas        int32 `protobuf:"zigzag32,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	TrashNs         int64 `protobuf:"zigzag64,4,opt,name=trash_ns,json=trashNs,proto3" json:"trash_ns,omitempty"`
-	QuotaBytes      int64 `protobuf:"zigzag64,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
-	QuotaFiles      int64 `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
-	SnapshotEveryNs int64 `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
-	SnapshotKeep    int32 `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	Replicas        int32  `protobuf:"zigzag32,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	TrashNs         int64  `protobuf:"zigzag64,4,opt,name=trash_ns,json=trashNs,proto3" json:"trash_ns,omitempty"`
+	QuotaBytes      int64  `protobuf:"zigzag64,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	QuotaFiles      int64  `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
+	SnapshotEveryNs int64  `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
+	SnapshotKeep    int32  `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	ReplicasUid     uint32 `protobuf:"varint,40,opt,name=replicas_uid,json=replicasUid,proto3" json:"replicas_uid,omitempty"` // who has set replicas
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -991,6 +1008,13 @@ func (x *DataSettings) GetSnapshotKeep() int32 {
 	return 0
 }
 
+func (x *DataSettings) GetReplicasUid() uint32 {
+	if x != nil {
+		return x.ReplicasUid
+	}
+	return 0
+}
+
 // DataConfigure changes those settings of a directory that are set here.
 type DataConfigure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1044,6 +1068,235 @@ func (x *DataConfigure) GetSettings() *DataSettings {
 	return nil
 }
 
+// DataLayout is what the settings replicas and compress of the directories above an inode add up to.
+type DataLayout struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Replicas     uint32                 `protobuf:"varint,1,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Uncompressed bool                   `protobuf:"varint,2,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
+	// If user_replicas is not 0, the user uid has chosen that lower number for their own files.
+	UserReplicas  uint32 `protobuf:"varint,3,opt,name=user_replicas,json=userReplicas,proto3" json:"user_replicas,omitempty"`
+	Uid           uint32 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLayout) Reset() {
+	*x = DataLayout{}
+	mi := &file_data_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLayout) ProtoMessage() {}
+
+func (x *DataLayout) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLayout.ProtoReflect.Descriptor instead.
+func (*DataLayout) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DataLayout) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *DataLayout) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
+}
+
+func (x *DataLayout) GetUserReplicas() uint32 {
+	if x != nil {
+		return x.UserReplicas
+	}
+	return 0
+}
+
+func (x *DataLayout) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+// DataRelayout takes a step of passing an inode's layout on to its entries or extents.
+type DataRelayout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRelayout) Reset() {
+	*x = DataRelayout{}
+	mi := &file_data_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRelayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRelayout) ProtoMessage() {}
+
+func (x *DataRelayout) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRelayout.ProtoReflect.Descriptor instead.
+func (*DataRelayout) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DataRelayout) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+// DataRelayoutProgress is stored while such steps are left.
+type DataRelayoutProgress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`    // whose change has made them necessary
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"` // the last entry that is done
+	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`    // the extents before this offset are done
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRelayoutProgress) Reset() {
+	*x = DataRelayoutProgress{}
+	mi := &file_data_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRelayoutProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRelayoutProgress) ProtoMessage() {}
+
+func (x *DataRelayoutProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRelayoutProgress.ProtoReflect.Descriptor instead.
+func (*DataRelayoutProgress) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DataRelayoutProgress) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *DataRelayoutProgress) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *DataRelayoutProgress) GetOff() int64 {
+	if x != nil {
+		return x.Off
+	}
+	return 0
+}
+
+// DataLayoutRefs counts the extents in a block that have one layout.
+type DataLayoutRefs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Layout        uint32                 `protobuf:"varint,1,opt,name=layout,proto3" json:"layout,omitempty"`
+	Refs          int32                  `protobuf:"varint,2,opt,name=refs,proto3" json:"refs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLayoutRefs) Reset() {
+	*x = DataLayoutRefs{}
+	mi := &file_data_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLayoutRefs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLayoutRefs) ProtoMessage() {}
+
+func (x *DataLayoutRefs) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLayoutRefs.ProtoReflect.Descriptor instead.
+func (*DataLayoutRefs) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DataLayoutRefs) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
+}
+
+func (x *DataLayoutRefs) GetRefs() int32 {
+	if x != nil {
+		return x.Refs
+	}
+	return 0
+}
+
 // DataDelegation is a node's exclusive right to the inodes that name its id.
 type DataDelegation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1059,7 +1312,7 @@ type DataDelegation struct {
 
 func (x *DataDelegation) Reset() {
 	*x = DataDelegation{}
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1324,7 @@ func (x *DataDelegation) String() string {
 func (*DataDelegation) ProtoMessage() {}
 
 func (x *DataDelegation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1337,7 @@ func (x *DataDelegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegation.ProtoReflect.Descriptor instead.
 func (*DataDelegation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{3}
+	return file_data_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataDelegation) GetId() uint64 {
@@ -1139,7 +1392,7 @@ type DataDelegations struct {
 
 func (x *DataDelegations) Reset() {
 	*x = DataDelegations{}
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1151,7 +1404,7 @@ func (x *DataDelegations) String() string {
 func (*DataDelegations) ProtoMessage() {}
 
 func (x *DataDelegations) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1164,7 +1417,7 @@ func (x *DataDelegations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegations.ProtoReflect.Descriptor instead.
 func (*DataDelegations) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{4}
+	return file_data_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataDelegations) GetAll() []*DataDelegation {
@@ -1186,7 +1439,7 @@ type DataDelegate struct {
 
 func (x *DataDelegate) Reset() {
 	*x = DataDelegate{}
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1451,7 @@ func (x *DataDelegate) String() string {
 func (*DataDelegate) ProtoMessage() {}
 
 func (x *DataDelegate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1464,7 @@ func (x *DataDelegate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegate.ProtoReflect.Descriptor instead.
 func (*DataDelegate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{5}
+	return file_data_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataDelegate) GetTo() *DataDelegation {
@@ -1247,7 +1500,7 @@ type DataBatch struct {
 
 func (x *DataBatch) Reset() {
 	*x = DataBatch{}
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1512,7 @@ func (x *DataBatch) String() string {
 func (*DataBatch) ProtoMessage() {}
 
 func (x *DataBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1525,7 @@ func (x *DataBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBatch.ProtoReflect.Descriptor instead.
 func (*DataBatch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{6}
+	return file_data_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataBatch) GetDelegation() uint64 {
@@ -1306,7 +1559,7 @@ type DataUndelegate struct {
 
 func (x *DataUndelegate) Reset() {
 	*x = DataUndelegate{}
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1318,7 +1571,7 @@ func (x *DataUndelegate) String() string {
 func (*DataUndelegate) ProtoMessage() {}
 
 func (x *DataUndelegate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1331,7 +1584,7 @@ func (x *DataUndelegate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUndelegate.ProtoReflect.Descriptor instead.
 func (*DataUndelegate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{7}
+	return file_data_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataUndelegate) GetId() uint64 {
@@ -1351,7 +1604,7 @@ type DataRows struct {
 
 func (x *DataRows) Reset() {
 	*x = DataRows{}
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1616,7 @@ func (x *DataRows) String() string {
 func (*DataRows) ProtoMessage() {}
 
 func (x *DataRows) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1629,7 @@ func (x *DataRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRows.ProtoReflect.Descriptor instead.
 func (*DataRows) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{8}
+	return file_data_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataRows) GetRows() []*DataRow {
@@ -1398,7 +1651,7 @@ type DataCaller struct {
 
 func (x *DataCaller) Reset() {
 	*x = DataCaller{}
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1663,7 @@ func (x *DataCaller) String() string {
 func (*DataCaller) ProtoMessage() {}
 
 func (x *DataCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1676,7 @@ func (x *DataCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCaller.ProtoReflect.Descriptor instead.
 func (*DataCaller) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{9}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataCaller) GetUid() uint32 {
@@ -1476,7 +1729,7 @@ type DataMake struct {
 
 func (x *DataMake) Reset() {
 	*x = DataMake{}
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1741,7 @@ func (x *DataMake) String() string {
 func (*DataMake) ProtoMessage() {}
 
 func (x *DataMake) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1754,7 @@ func (x *DataMake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMake.ProtoReflect.Descriptor instead.
 func (*DataMake) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{10}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataMake) GetParent() uint64 {
@@ -1599,7 +1852,7 @@ type DataLink struct {
 
 func (x *DataLink) Reset() {
 	*x = DataLink{}
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1864,7 @@ func (x *DataLink) String() string {
 func (*DataLink) ProtoMessage() {}
 
 func (x *DataLink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1877,7 @@ func (x *DataLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLink.ProtoReflect.Descriptor instead.
 func (*DataLink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{11}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataLink) GetIno() uint64 {
@@ -1663,7 +1916,7 @@ type DataUnlink struct {
 
 func (x *DataUnlink) Reset() {
 	*x = DataUnlink{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1928,7 @@ func (x *DataUnlink) String() string {
 func (*DataUnlink) ProtoMessage() {}
 
 func (x *DataUnlink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1941,7 @@ func (x *DataUnlink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlink.ProtoReflect.Descriptor instead.
 func (*DataUnlink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataUnlink) GetParent() uint64 {
@@ -1747,7 +2000,7 @@ type DataPrune struct {
 
 func (x *DataPrune) Reset() {
 	*x = DataPrune{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +2012,7 @@ func (x *DataPrune) String() string {
 func (*DataPrune) ProtoMessage() {}
 
 func (x *DataPrune) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +2025,7 @@ func (x *DataPrune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPrune.ProtoReflect.Descriptor instead.
 func (*DataPrune) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataPrune) GetTop() uint64 {
@@ -1817,7 +2070,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1829,7 +2082,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1842,7 +2095,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -1893,7 +2146,7 @@ type DataExpire struct {
 
 func (x *DataExpire) Reset() {
 	*x = DataExpire{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1905,7 +2158,7 @@ func (x *DataExpire) String() string {
 func (*DataExpire) ProtoMessage() {}
 
 func (x *DataExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1918,7 +2171,7 @@ func (x *DataExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExpire.ProtoReflect.Descriptor instead.
 func (*DataExpire) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataExpire) GetTrash() uint64 {
@@ -1962,7 +2215,7 @@ type DataOpenEntry struct {
 
 func (x *DataOpenEntry) Reset() {
 	*x = DataOpenEntry{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +2227,7 @@ func (x *DataOpenEntry) String() string {
 func (*DataOpenEntry) ProtoMessage() {}
 
 func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +2240,7 @@ func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataOpenEntry.ProtoReflect.Descriptor instead.
 func (*DataOpenEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataOpenEntry) GetRemover() uint64 {
@@ -2031,7 +2284,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2296,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2309,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -2101,7 +2354,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2113,7 +2366,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2126,7 +2379,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -2188,7 +2441,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2200,7 +2453,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2213,7 +2466,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -2290,7 +2543,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2555,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2568,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -2351,7 +2604,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2616,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2629,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2426,7 +2679,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2691,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2704,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -2542,7 +2795,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2807,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2820,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -2595,7 +2848,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2860,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2873,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -2649,7 +2902,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2914,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2927,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -2711,7 +2964,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2976,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2989,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -2786,7 +3039,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +3051,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +3064,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -2852,7 +3105,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +3117,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +3130,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -2904,7 +3157,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +3169,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +3182,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -2956,7 +3209,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3221,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3234,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -3036,7 +3289,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3301,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3314,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -3081,7 +3334,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3346,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3359,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -3135,7 +3388,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3400,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3413,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -3189,7 +3442,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3454,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3467,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -3262,7 +3515,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3527,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3540,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -3353,7 +3606,7 @@ type DataCloneTree struct {
 
 func (x *DataCloneTree) Reset() {
 	*x = DataCloneTree{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3365,7 +3618,7 @@ func (x *DataCloneTree) String() string {
 func (*DataCloneTree) ProtoMessage() {}
 
 func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3378,7 +3631,7 @@ func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
 func (*DataCloneTree) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataCloneTree) GetStep() DataCloneTree_Step {
@@ -3431,7 +3684,7 @@ type DataCloneEntry struct {
 
 func (x *DataCloneEntry) Reset() {
 	*x = DataCloneEntry{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3443,7 +3696,7 @@ func (x *DataCloneEntry) String() string {
 func (*DataCloneEntry) ProtoMessage() {}
 
 func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3456,7 +3709,7 @@ func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
 func (*DataCloneEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataCloneEntry) GetFrom() uint64 {
@@ -3505,7 +3758,7 @@ type DataCloneCursor struct {
 
 func (x *DataCloneCursor) Reset() {
 	*x = DataCloneCursor{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3770,7 @@ func (x *DataCloneCursor) String() string {
 func (*DataCloneCursor) ProtoMessage() {}
 
 func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3783,7 @@ func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
 func (*DataCloneCursor) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataCloneCursor) GetSnapshot() uint64 {
@@ -3556,7 +3809,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3568,7 +3821,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3581,7 +3834,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -3596,7 +3849,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3861,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3874,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -3659,7 +3912,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3924,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3937,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -3733,7 +3986,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +3998,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +4011,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -3791,7 +4044,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +4056,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +4069,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -3885,7 +4138,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3897,7 +4150,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3910,7 +4163,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -3980,7 +4233,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4245,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4258,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -4042,7 +4295,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4307,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4320,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -4109,7 +4362,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4374,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4387,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -4161,7 +4414,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4426,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4439,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -4213,7 +4466,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +4478,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +4491,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4309,7 +4562,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4321,7 +4574,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4334,7 +4587,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -4371,7 +4624,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4636,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4649,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -4444,7 +4697,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4456,7 +4709,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4469,7 +4722,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -4538,7 +4791,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4550,7 +4803,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4563,7 +4816,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataFence) GetLock() string {
@@ -4606,7 +4859,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4618,7 +4871,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4631,7 +4884,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -4790,6 +5043,7 @@ type DataInode struct {
 	Capability        bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
 	Snapshots         bool             `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
 	SnapshotsRevision uint64           `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
+	Layout            *DataLayout      `protobuf:"bytes,40,opt,name=layout,proto3" json:"layout,omitempty"`           // absent for the default
 	Settings          *DataSettings    `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
 	Delegation        uint64           `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
 	unknownFields     protoimpl.UnknownFields
@@ -4798,7 +5052,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4810,7 +5064,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4823,7 +5077,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5057,6 +5311,13 @@ func (x *DataInode) GetSnapshotsRevision() uint64 {
 	return 0
 }
 
+func (x *DataInode) GetLayout() *DataLayout {
+	if x != nil {
+		return x.Layout
+	}
+	return nil
+}
+
 func (x *DataInode) GetSettings() *DataSettings {
 	if x != nil {
 		return x.Settings
@@ -5084,7 +5345,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5357,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5370,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5155,7 +5416,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5167,7 +5428,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5180,7 +5441,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -5230,13 +5491,14 @@ type DataExtent struct {
 	Len           int64                  `protobuf:"varint,1,opt,name=len,proto3" json:"len,omitempty"`
 	Block         []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
 	BlockOff      int64                  `protobuf:"varint,3,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"` // a file.Layout
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5510,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5523,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -5285,9 +5547,17 @@ func (x *DataExtent) GetBlockOff() int64 {
 	return 0
 }
 
+func (x *DataExtent) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
+}
+
 type DataBlock struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Refs          uint32                 `protobuf:"varint,1,opt,name=refs,proto3" json:"refs,omitempty"`
+	Layouts       []*DataLayoutRefs      `protobuf:"bytes,40,rep,name=layouts,proto3" json:"layouts,omitempty"` // those of refs that do not have the default layout
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5296,7 +5566,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5578,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5591,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -5329,6 +5599,13 @@ func (x *DataBlock) GetRefs() uint32 {
 		return x.Refs
 	}
 	return 0
+}
+
+func (x *DataBlock) GetLayouts() []*DataLayoutRefs {
+	if x != nil {
+		return x.Layouts
+	}
+	return nil
 }
 
 func (x *DataBlock) GetSize() uint32 {
@@ -5355,7 +5632,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +5644,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +5657,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -5401,7 +5678,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5690,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5703,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -5455,7 +5732,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\x8d\x12\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xc8\x12\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -5493,7 +5770,8 @@ const file_data_proto_rawDesc = "" +
 	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
 	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
 	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x123\n" +
-	"\x06expire\x18> \x01(\v2\x19.dc.command.v1.DataExpireH\x00R\x06expire\x12<\n" +
+	"\x06expire\x18> \x01(\v2\x19.dc.command.v1.DataExpireH\x00R\x06expire\x129\n" +
+	"\brelayout\x18) \x01(\v2\x1b.dc.command.v1.DataRelayoutH\x00R\brelayout\x12<\n" +
 	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x12C\n" +
 	"\fcatalog_step\x18- \x01(\v2\x1e.dc.command.v1.DataCatalogStepH\x00R\vcatalogStep\x12F\n" +
 	"\rsnapshot_list\x18. \x01(\v2\x1f.dc.command.v1.DataSnapshotListH\x00R\fsnapshotList\x12*\n" +
@@ -5506,7 +5784,7 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
 	"undelegateB\x04\n" +
-	"\x02op\"\xb7\x02\n" +
+	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
@@ -5517,13 +5795,29 @@ const file_data_proto_rawDesc = "" +
 	"\vquota_files\x18\x06 \x01(\x12R\n" +
 	"quotaFiles\x12*\n" +
 	"\x11snapshot_every_ns\x18\a \x01(\x12R\x0fsnapshotEveryNs\x12#\n" +
-	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeepB\f\n" +
+	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeep\x12!\n" +
+	"\freplicas_uid\x18( \x01(\rR\vreplicasUidB\f\n" +
 	"\n" +
 	"_writebackB\v\n" +
 	"\t_compress\"Z\n" +
 	"\rDataConfigure\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x127\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x9d\x01\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x83\x01\n" +
+	"\n" +
+	"DataLayout\x12\x1a\n" +
+	"\breplicas\x18\x01 \x01(\rR\breplicas\x12\"\n" +
+	"\funcompressed\x18\x02 \x01(\bR\funcompressed\x12#\n" +
+	"\ruser_replicas\x18\x03 \x01(\rR\fuserReplicas\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\" \n" +
+	"\fDataRelayout\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\"P\n" +
+	"\x14DataRelayoutProgress\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
+	"\x03off\x18\x03 \x01(\x03R\x03off\"<\n" +
+	"\x0eDataLayoutRefs\x12\x16\n" +
+	"\x06layout\x18\x01 \x01(\rR\x06layout\x12\x12\n" +
+	"\x04refs\x18\x02 \x01(\x05R\x04refs\"\x9d\x01\n" +
 	"\x0eDataDelegation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
@@ -5855,7 +6149,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\x82\b\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\xb5\b\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -5897,7 +6191,8 @@ const file_data_proto_rawDesc = "" +
 	"capability\x18\x18 \x01(\bR\n" +
 	"capability\x12\x1c\n" +
 	"\tsnapshots\x18- \x01(\bR\tsnapshots\x12-\n" +
-	"\x12snapshots_revision\x18. \x01(\x04R\x11snapshotsRevision\x127\n" +
+	"\x12snapshots_revision\x18. \x01(\x04R\x11snapshotsRevision\x121\n" +
+	"\x06layout\x18( \x01(\v2\x19.dc.command.v1.DataLayoutR\x06layout\x127\n" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
@@ -5915,14 +6210,16 @@ const file_data_proto_rawDesc = "" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
 	"\arefused\x18\x05 \x01(\bR\arefused\x12\"\n" +
-	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"Q\n" +
+	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"i\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\"I\n" +
+	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\x12\x16\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\"\x82\x01\n" +
 	"\tDataBlock\x12\x12\n" +
-	"\x04refs\x18\x01 \x01(\rR\x04refs\x12\x12\n" +
+	"\x04refs\x18\x01 \x01(\rR\x04refs\x127\n" +
+	"\alayouts\x18( \x03(\v2\x1d.dc.command.v1.DataLayoutRefsR\alayouts\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"!\n" +
 	"\tDataLocks\x12\x14\n" +
@@ -5945,165 +6242,172 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_data_proto_goTypes = []any{
-	(DataCloneTree_Step)(0),  // 0: dc.command.v1.DataCloneTree.Step
-	(DataLeave_Step)(0),      // 1: dc.command.v1.DataLeave.Step
-	(DataArrive_Step)(0),     // 2: dc.command.v1.DataArrive.Step
-	(*DataCommand)(nil),      // 3: dc.command.v1.DataCommand
-	(*DataSettings)(nil),     // 4: dc.command.v1.DataSettings
-	(*DataConfigure)(nil),    // 5: dc.command.v1.DataConfigure
-	(*DataDelegation)(nil),   // 6: dc.command.v1.DataDelegation
-	(*DataDelegations)(nil),  // 7: dc.command.v1.DataDelegations
-	(*DataDelegate)(nil),     // 8: dc.command.v1.DataDelegate
-	(*DataBatch)(nil),        // 9: dc.command.v1.DataBatch
-	(*DataUndelegate)(nil),   // 10: dc.command.v1.DataUndelegate
-	(*DataRows)(nil),         // 11: dc.command.v1.DataRows
-	(*DataCaller)(nil),       // 12: dc.command.v1.DataCaller
-	(*DataMake)(nil),         // 13: dc.command.v1.DataMake
-	(*DataLink)(nil),         // 14: dc.command.v1.DataLink
-	(*DataUnlink)(nil),       // 15: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),        // 16: dc.command.v1.DataPrune
-	(*DataDiscard)(nil),      // 17: dc.command.v1.DataDiscard
-	(*DataExpire)(nil),       // 18: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),    // 19: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),         // 20: dc.command.v1.DataName
-	(*DataRename)(nil),       // 21: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),      // 22: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),     // 23: dc.command.v1.DataLocation
-	(*DataPiece)(nil),        // 24: dc.command.v1.DataPiece
-	(*DataCommit)(nil),       // 25: dc.command.v1.DataCommit
-	(*DataRevision)(nil),     // 26: dc.command.v1.DataRevision
-	(*DataTimes)(nil),        // 27: dc.command.v1.DataTimes
-	(*DataCompact)(nil),      // 28: dc.command.v1.DataCompact
-	(*DataAppend)(nil),       // 29: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),     // 30: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil),  // 31: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),        // 32: dc.command.v1.DataPurge
-	(*DataRepair)(nil),       // 33: dc.command.v1.DataRepair
-	(*DataForget)(nil),       // 34: dc.command.v1.DataForget
-	(*DataGarbage)(nil),      // 35: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),     // 36: dc.command.v1.DataRelocate
-	(*DataMove)(nil),         // 37: dc.command.v1.DataMove
-	(*DataClone)(nil),        // 38: dc.command.v1.DataClone
-	(*DataCloneTree)(nil),    // 39: dc.command.v1.DataCloneTree
-	(*DataCloneEntry)(nil),   // 40: dc.command.v1.DataCloneEntry
-	(*DataCloneCursor)(nil),  // 41: dc.command.v1.DataCloneCursor
-	(*DataLockEpoch)(nil),    // 42: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil),  // 43: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),       // 44: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),      // 45: dc.command.v1.DataPlanner
-	(*DataLend)(nil),         // 46: dc.command.v1.DataLend
-	(*DataLoan)(nil),         // 47: dc.command.v1.DataLoan
-	(*DataRow)(nil),          // 48: dc.command.v1.DataRow
-	(*DataSettle)(nil),       // 49: dc.command.v1.DataSettle
-	(*DataRecall)(nil),       // 50: dc.command.v1.DataRecall
-	(*DataSettled)(nil),      // 51: dc.command.v1.DataSettled
-	(*DataShare)(nil),        // 52: dc.command.v1.DataShare
-	(*DataPlace)(nil),        // 53: dc.command.v1.DataPlace
-	(*DataLeave)(nil),        // 54: dc.command.v1.DataLeave
-	(*DataArrive)(nil),       // 55: dc.command.v1.DataArrive
-	(*DataFence)(nil),        // 56: dc.command.v1.DataFence
-	(*DataResult)(nil),       // 57: dc.command.v1.DataResult
-	(*DataInode)(nil),        // 58: dc.command.v1.DataInode
-	(*DataDentry)(nil),       // 59: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),      // 60: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),       // 61: dc.command.v1.DataExtent
-	(*DataBlock)(nil),        // 62: dc.command.v1.DataBlock
-	(*DataLocks)(nil),        // 63: dc.command.v1.DataLocks
-	(*DataUsage)(nil),        // 64: dc.command.v1.DataUsage
-	(*DataCatalogStep)(nil),  // 65: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil), // 66: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),          // 67: dc.command.v1.DataPin
-	(*DataDropVersions)(nil), // 68: dc.command.v1.DataDropVersions
+	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
+	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),         // 2: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),          // 3: dc.command.v1.DataCommand
+	(*DataSettings)(nil),         // 4: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),        // 5: dc.command.v1.DataConfigure
+	(*DataLayout)(nil),           // 6: dc.command.v1.DataLayout
+	(*DataRelayout)(nil),         // 7: dc.command.v1.DataRelayout
+	(*DataRelayoutProgress)(nil), // 8: dc.command.v1.DataRelayoutProgress
+	(*DataLayoutRefs)(nil),       // 9: dc.command.v1.DataLayoutRefs
+	(*DataDelegation)(nil),       // 10: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil),      // 11: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),         // 12: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),            // 13: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),       // 14: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),             // 15: dc.command.v1.DataRows
+	(*DataCaller)(nil),           // 16: dc.command.v1.DataCaller
+	(*DataMake)(nil),             // 17: dc.command.v1.DataMake
+	(*DataLink)(nil),             // 18: dc.command.v1.DataLink
+	(*DataUnlink)(nil),           // 19: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),            // 20: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),          // 21: dc.command.v1.DataDiscard
+	(*DataExpire)(nil),           // 22: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),        // 23: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),             // 24: dc.command.v1.DataName
+	(*DataRename)(nil),           // 25: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),          // 26: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),         // 27: dc.command.v1.DataLocation
+	(*DataPiece)(nil),            // 28: dc.command.v1.DataPiece
+	(*DataCommit)(nil),           // 29: dc.command.v1.DataCommit
+	(*DataRevision)(nil),         // 30: dc.command.v1.DataRevision
+	(*DataTimes)(nil),            // 31: dc.command.v1.DataTimes
+	(*DataCompact)(nil),          // 32: dc.command.v1.DataCompact
+	(*DataAppend)(nil),           // 33: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),         // 34: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),      // 35: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),            // 36: dc.command.v1.DataPurge
+	(*DataRepair)(nil),           // 37: dc.command.v1.DataRepair
+	(*DataForget)(nil),           // 38: dc.command.v1.DataForget
+	(*DataGarbage)(nil),          // 39: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),         // 40: dc.command.v1.DataRelocate
+	(*DataMove)(nil),             // 41: dc.command.v1.DataMove
+	(*DataClone)(nil),            // 42: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),        // 43: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),       // 44: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),      // 45: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),        // 46: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),      // 47: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),           // 48: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 49: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 50: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 51: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 52: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 53: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 54: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 55: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 56: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 57: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 58: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 59: dc.command.v1.DataArrive
+	(*DataFence)(nil),            // 60: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 61: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 62: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 63: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),          // 64: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 65: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 66: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 67: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 68: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),      // 69: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 70: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 71: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 72: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
-	12, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	47, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	17, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
-	13, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	14, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	15, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	21, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	22, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	25, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	29, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	30, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	31, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	32, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	34, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	36, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	38, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	42, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	43, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	16, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	33, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	44, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	46, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	49, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	50, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	51, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	54, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	55, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	45, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	28, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	18, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
-	5,  // 30: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	65, // 31: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	66, // 32: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	67, // 33: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	68, // 34: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
-	39, // 35: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
-	8,  // 36: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	9,  // 37: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	10, // 38: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	4,  // 39: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	6,  // 40: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	6,  // 41: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	3,  // 42: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	48, // 43: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	60, // 44: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	20, // 45: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	23, // 46: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	24, // 47: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	27, // 48: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	26, // 49: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	23, // 50: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	24, // 51: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	23, // 52: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	64, // 53: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	64, // 54: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	35, // 55: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	37, // 56: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	26, // 57: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	26, // 58: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 59: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	40, // 60: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	48, // 61: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	48, // 62: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	47, // 63: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	53, // 64: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	54, // 65: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 66: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 67: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	48, // 68: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	23, // 69: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	56, // 70: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	58, // 71: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	47, // 72: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	20, // 73: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	60, // 74: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	6,  // 75: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	19, // 76: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	41, // 77: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	4,  // 78: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	12, // 79: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	12, // 80: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	81, // [81:81] is the sub-list for method output_type
-	81, // [81:81] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	51, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	21, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	18, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	19, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	25, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	26, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	29, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	33, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	34, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	35, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	36, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	38, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	40, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	42, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	46, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	47, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	20, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	37, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	48, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	50, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	53, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	54, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	55, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	58, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	59, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	49, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	32, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	22, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
+	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	69, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	70, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	71, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	72, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	43, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	4,  // 40: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	10, // 41: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	10, // 42: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 43: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	52, // 44: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	64, // 45: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	24, // 46: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	27, // 47: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	28, // 48: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	31, // 49: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	30, // 50: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	27, // 51: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	28, // 52: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	27, // 53: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	68, // 54: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	68, // 55: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	39, // 56: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	41, // 57: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	30, // 58: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	30, // 59: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 60: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	44, // 61: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	52, // 62: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	52, // 63: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	51, // 64: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	57, // 65: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	58, // 66: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 67: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 68: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	52, // 69: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	27, // 70: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	60, // 71: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	62, // 72: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	51, // 73: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	24, // 74: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	64, // 75: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 76: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	23, // 77: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	45, // 78: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 79: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 80: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	16, // 81: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	16, // 82: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 83: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -6140,6 +6444,7 @@ func file_data_proto_init() {
 		(*DataCommand_Planner)(nil),
 		(*DataCommand_Compact)(nil),
 		(*DataCommand_Expire)(nil),
+		(*DataCommand_Relayout)(nil),
 		(*DataCommand_Configure)(nil),
 		(*DataCommand_CatalogStep)(nil),
 		(*DataCommand_SnapshotList)(nil),
@@ -6151,18 +6456,18 @@ func file_data_proto_init() {
 		(*DataCommand_Undelegate)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
-	file_data_proto_msgTypes[10].OneofWrappers = []any{}
-	file_data_proto_msgTypes[19].OneofWrappers = []any{}
-	file_data_proto_msgTypes[24].OneofWrappers = []any{}
-	file_data_proto_msgTypes[43].OneofWrappers = []any{}
-	file_data_proto_msgTypes[55].OneofWrappers = []any{}
+	file_data_proto_msgTypes[14].OneofWrappers = []any{}
+	file_data_proto_msgTypes[23].OneofWrappers = []any{}
+	file_data_proto_msgTypes[28].OneofWrappers = []any{}
+	file_data_proto_msgTypes[47].OneofWrappers = []any{}
+	file_data_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   62,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -214,6 +214,7 @@ func (o *operation) setACL(in *command.DataInode, c *command.DataSetXattr) (*com
 		return nil, err
 	}
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }
@@ -232,6 +233,7 @@ func (o *operation) removeACL(in *command.DataInode, name []byte) (*command.Data
 		return nil, err
 	}
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }

@@ -15,6 +15,7 @@ const (
 	kindExtent  = 'C' // inode, offset -> DataExtent
 	kindDentry  = 'D' // directory, name -> DataDentry
 	kindTimed   = 'E' // directory -> nothing; only while it has a schedule of snapshots
+	kindLayout  = 'F' // inode -> DataRelayoutProgress, until its entries or extents have its layout
 	kindGarbage = 'G' // node, block id -> time of deletion
 	kindHolders = 'H' // -> DataDelegations; only while there are any
 	kindInode   = 'I' // inode -> DataInode
@@ -60,7 +61,8 @@ func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(k
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
 var inodeKinds = []byte{
-	kindExtent, kindDentry, kindTimed, kindInode, kindLink, kindOrphan, kindRemoval, kindVersion, kindXattr, kindTrash,
+	kindExtent, kindDentry, kindTimed, kindLayout, kindInode, kindLink, kindOrphan,
+	kindRemoval, kindVersion, kindXattr, kindTrash,
 }
 
 // ownerOf gives the inode that a key, or all keys that begin so, belong to.

@@ -118,6 +118,8 @@ func (o *operation) settle(c *command.DataSettle) (*command.DataResult, error) {
 		writeRow(o.tx, r)
 		if kind := r.Key[prefixBytes-1]; !r.Deleted && (kind == kindOrphan || kind == kindRemoval) {
 			o.tx.Emit(Orphaned{Ino: inoIn(r.Key)})
+		} else if kind == kindLayout {
+			o.tx.Emit(RelayoutQueued{})
 		}
 	}
 	o.share.Loans = slices.Delete(o.share.Loans, i, i+1)

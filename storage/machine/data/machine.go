@@ -42,6 +42,8 @@ func Needs(c *command.DataCommand) uint32 {
 	case *command.DataCommand_CatalogStep, *command.DataCommand_SnapshotList, *command.DataCommand_Pin,
 		*command.DataCommand_DropVersions:
 		return WritebackVersion
+	case *command.DataCommand_Relayout:
+		return WritebackVersion
 	case *command.DataCommand_Spread:
 		if op.Spread.Planned {
 			return PlannerVersion
@@ -91,7 +93,9 @@ func New() storage.Machine { return Machine{} }
 var _ storage.Machine = Machine{}
 
 // Apply executes one command; its result is a command.DataResult.
-func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) { return applyCommand(tx, body, nil) }
+
+func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, error) {
 	c := &command.DataCommand{}
 	if err := command.Unmarshal(body, c); err != nil {
 		panic(fmt.Sprintf("data: command does not decode: %v", err))
@@ -100,6 +104,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		panic(fmt.Sprintf("data: command of version %d, this build knows %d", c.Version, newest))
 	}
 	o := newOperation(tx, c)
+	o.changes = changes
 	run := o.whole
 	if o.share.Spread() || len(o.delegations) > 0 || c.GetCloneTree() != nil {
 		run = o.among
@@ -124,6 +129,7 @@ type operation struct {
 	before  command.DataUsage
 	blocks  blockRows
 	touched []file.Ino
+	changes *changeRecorder // nil unless somebody watches
 	share   Share
 	draft   *draft // tx, if the command may reach into other groups
 
@@ -186,6 +192,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.forget(op.Forget)
 	case *command.DataCommand_Relocate:
 		return o.relocate(op.Relocate)
+	case *command.DataCommand_Relayout:
+		return o.relayout(op.Relayout)
 	case *command.DataCommand_Clone:
 		return o.clone(op.Clone)
 	case *command.DataCommand_CloneTree:
@@ -267,7 +275,8 @@ func answer(in *command.DataInode) *command.DataResult {
 // Bare copies an inode without name, target and inline content.
 func Bare(in *command.DataInode) *command.DataInode {
 	return &command.DataInode{
-		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
+		Layout: in.Layout,
+		Ino:    in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,

@@ -46,6 +46,7 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 		dir.Nlink++
 	}
 	o.enter(dir, c.Name, in)
+	o.changes.created(dir, c.Name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)
@@ -75,6 +76,7 @@ func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *comma
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
 		Delegation: o.under,
 	}
+	in.Layout = layoutBelow(dir)
 	inheritACL(in, dir, c)
 	inherit(in, dir, o.who, o.version)
 	return in
@@ -177,7 +179,9 @@ func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
 	}
 	in.Nlink++
 	in.Ctime = o.now
+	o.enterLayout(dir, in)
 	o.enter(dir, c.Name, in)
+	o.changes.created(dir, c.Name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)
@@ -222,6 +226,7 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if c.Within == 0 {
 		kept = o.planDiscard(dir, in, c.Name, whole, false)
 	}
+	o.changes.removed(dir, c.Name, in)
 	o.tx.Delete(dentryKey(inoOf(dir), c.Name))
 	res := &command.DataResult{}
 	switch {

@@ -60,6 +60,7 @@ func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
 	if c.Whiteout {
 		whiteout := o.newInode(m.dir, &command.DataMake{Name: m.name, Mode: file.CharDev})
 		o.enter(m.dir, m.name, whiteout)
+		o.changes.created(m.dir, m.name, whiteout)
 		o.put(whiteout)
 	}
 	return res, nil
@@ -161,6 +162,7 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 }
 
 func (o *operation) replace(m *move) *command.DataResult {
+	o.changes.renamed(file.ChangeRename, m)
 	res := &command.DataResult{}
 	o.tx.Delete(dentryKey(inoOf(m.dir), m.name))
 	if m.victim != nil && m.kept == nil {
@@ -182,6 +184,8 @@ func (o *operation) replace(m *move) *command.DataResult {
 }
 
 func (o *operation) exchange(m *move) *command.DataResult {
+	o.changes.renamed(file.ChangeExchange, m)
+	o.enterLayout(m.dir, m.victim)
 	o.enter(m.newDir, m.newName, m.in)
 	o.enter(m.dir, m.name, m.victim)
 	o.moveLink(m.in, inoOf(m.dir), m.name, inoOf(m.newDir), bytes.Clone(m.newName))
@@ -201,6 +205,7 @@ func (o *operation) exchange(m *move) *command.DataResult {
 }
 
 func (o *operation) putMove(m *move) {
+	o.enterLayout(m.newDir, m.in)
 	o.touch(m.dir)
 	o.put(m.dir)
 	if m.newDir != m.dir {

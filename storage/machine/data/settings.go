@@ -24,6 +24,7 @@ func (o *operation) configure(c *command.DataConfigure) (*command.DataResult, er
 	if err := o.updateTrash(dir); err != nil {
 		return nil, err
 	}
+	o.configureLayout(dir, c.Settings)
 	dir.Ctime = o.now
 	o.put(dir)
 	return answer(dir), nil
@@ -36,6 +37,9 @@ func changedSettings(old, change *command.DataSettings) *command.DataSettings {
 	proto.Merge(s, change)
 	s.Replicas, s.QuotaBytes, s.QuotaFiles = max(s.Replicas, 0), max(s.QuotaBytes, 0), max(s.QuotaFiles, 0)
 	s.SnapshotEveryNs, s.SnapshotKeep = max(s.SnapshotEveryNs, 0), max(s.SnapshotKeep, 0)
+	if s.Replicas == 0 {
+		s.ReplicasUid = 0
+	}
 	if proto.Size(s) == 0 {
 		return nil
 	}

@@ -136,6 +136,8 @@ func Borrows(c *command.DataCommand) bool {
 	switch c.Op.(type) {
 	case *command.DataCommand_Make, *command.DataCommand_Link, *command.DataCommand_Unlink, *command.DataCommand_Rename, *command.DataCommand_Prune:
 		return true
+	case *command.DataCommand_Relayout:
+		return true
 	}
 	return c.GetExpire() != nil || c.GetCloneTree() != nil
 }
@@ -153,6 +155,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Expire.Trash}
 	case *command.DataCommand_Pin:
 		return []uint64{op.Pin.Ino}
+	case *command.DataCommand_Relayout:
+		return []uint64{op.Relayout.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:

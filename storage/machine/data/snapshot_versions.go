@@ -195,7 +195,7 @@ func (t *versioningTx) keep(k []byte) {
 	v := version{row: k, tag: t.snapshot.Id}
 	switch v.value, v.exists = t.Get(k); {
 	case v.exists && v.kind() == kindExtent:
-		t.o.blocks.count(t.Tx, loadExtent(k, v.value).block, 1)
+		t.o.blocks.countExtent(t.Tx, loadExtent(k, v.value), 1)
 	case !v.exists && v.kind() == kindInode && inoIn(k) == file.Root: // it has no row until its first change
 		root, _ := loadInode(t.Tx, file.Root)
 		v.value, v.exists = encode(root), true

@@ -141,6 +141,7 @@ func (p *pruner) walk() *command.DataResult {
 		case p.part && (p.row.Refused || empty(p.tx, p.top)):
 			return &command.DataResult{}
 		case empty(p.tx, p.top):
+			p.changes.ended(p.dir)
 			p.dir.Nlink = 0
 			p.orphan(p.dir)
 			p.put(p.dir)
@@ -224,6 +225,7 @@ func (p *pruner) remove(name []byte, in *command.DataInode) {
 		p.row.Refused = true
 		return
 	}
+	p.changes.removed(p.dir, name, in)
 	p.tx.Delete(dentryKey(inoOf(p.dir), name))
 	p.lose(p.dir, name, in, &command.DataResult{})
 	p.touch(p.dir)
@@ -254,6 +256,7 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 	}
 	in.Parent, in.Name, in.Ctime = dir.Ino, name, o.now
 	o.enter(dir, name, in)
+	o.changes.adopted(dir, name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)
