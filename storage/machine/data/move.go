@@ -176,7 +176,7 @@ func (o *operation) replaceRow(r *command.DataRow) {
 
 func (o *operation) countRow(k, v []byte, by int32) {
 	if e, ok := extentIn(k, v); ok {
-		o.blocks.count(o.tx, e.block, by)
+		o.blocks.countExtent(o.tx, e, by)
 	}
 	if k[prefixBytes-1] != kindInode {
 		return

@@ -118,7 +118,7 @@ func (o *operation) dropVersions(c *command.DataDropVersions) (*command.DataResu
 	for _, k := range c.Keys {
 		if value, ok := o.tx.Get(k); ok && free(inoIn(k)) {
 			if e, ok := extentIn(k, value); ok {
-				o.blocks.count(o.tx, e.block, -1)
+				o.blocks.countExtent(o.tx, e, -1)
 			}
 			o.tx.Delete(k)
 		}
