@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"golang.org/x/sync/errgroup"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
@@ -127,6 +129,9 @@ func (s *Service) dropAbandoned(ctx context.Context, r replica.Replica) (left bo
 	return left
 }
 
+// cloneChecks is how many entries of a step are checked at a time. Each check may ask other groups.
+const cloneChecks = 16
+
 // checkCloneTree requires the right to write the new tree, and to read each inode that is copied.
 func (s *Service) checkCloneTree(ctx context.Context, c *guard.Call, q *dcpb.DataCloneTreeRequest) error {
 	if err := checkCloneStep(q.Step); err != nil {
@@ -138,23 +143,21 @@ func (s *Service) checkCloneTree(ctx context.Context, c *guard.Call, q *dcpb.Dat
 	case step.Step == command.DataCloneTree_STEP_HOLD && q.Frozen != 0:
 		return s.allow(ctx, c, useOf(q.Frozen, file.MayRead))
 	}
+	checks, ctx := errgroup.WithContext(ctx)
+	checks.SetLimit(cloneChecks)
 	checked := map[uint64]bool{0: true}
 	for _, e := range q.Step.Entries {
 		use := useOf(e.From, file.AnyMode|file.MayRead) // the state machine checks the mode
 		use.Snapshot = file.SnapshotID(q.Step.Snapshot)
-		if err := s.allow(ctx, c, use); err != nil {
-			return err
-		}
+		checks.Go(func() error { return s.allow(ctx, c, use) })
 		for _, dir := range []uint64{e.Dir, e.CopyDir} {
 			if c.Worker && !checked[dir] {
-				if err := s.checkStaged(ctx, file.Ino(dir), c.Who.UID); err != nil {
-					return err
-				}
 				checked[dir] = true
+				checks.Go(func() error { return s.checkStaged(ctx, file.Ino(dir), c.Who.UID) })
 			}
 		}
 	}
-	return nil
+	return checks.Wait()
 }
 
 // checkStaged requires that a directory belongs to an unfinished clone of a user. The state machine writes there

@@ -16,7 +16,7 @@ func (f *workerFiles) clones() {
 	request := func(step command.DataCloneTree_Step, ino uint64) *dcpb.DataCloneTreeRequest {
 		return &dcpb.DataCloneTreeRequest{Step: &command.DataCloneTree{Step: step, Ino: ino, Name: []byte("clone")}}
 	}
-	f.alice("into bob's", method, request(command.DataCloneTree_STEP_BEGIN, f.bobs), denied)
+	f.alice("into bob's", method, request(command.DataCloneTree_STEP_BEGIN, f.bobs), refused)
 	var staging uint64
 	begin := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		q := request(command.DataCloneTree_STEP_BEGIN, f.alices)
@@ -31,17 +31,17 @@ func (f *workerFiles) clones() {
 		e.Name, q.Step.Entries = []byte(what), []*command.DataCloneEntry{e}
 		f.alice(what, method, q, want)
 	}
-	copies("a public file", &command.DataCloneEntry{From: f.public, Dir: staging}, allowed)
-	copies("a private file", &command.DataCloneEntry{From: f.private, Dir: staging}, denied)
-	copies("a hidden file", &command.DataCloneEntry{From: f.hidden, Dir: staging}, denied)
-	copies("outside staging", &command.DataCloneEntry{From: f.own, Dir: f.bobs}, denied)
-	copies("a link", &command.DataCloneEntry{From: f.own, Dir: staging, Copy: f.hidden, CopyDir: f.bobs}, denied)
+	copies("a public file", &command.DataCloneEntry{From: f.public, Dir: staging}, succeeds)
+	copies("a private file", &command.DataCloneEntry{From: f.private, Dir: staging}, refused)
+	copies("a hidden file", &command.DataCloneEntry{From: f.hidden, Dir: staging}, refused)
+	copies("outside staging", &command.DataCloneEntry{From: f.own, Dir: f.bobs}, refused)
+	copies("a link", &command.DataCloneEntry{From: f.own, Dir: staging, Copy: f.hidden, CopyDir: f.bobs}, refused)
 
 	freeze := request(command.DataCloneTree_STEP_HOLD, staging)
 	freeze.Frozen = f.bobs
-	f.alice("a snapshot of bob's", method, freeze, denied)
+	f.alice("a snapshot of bob's", method, freeze, refused)
 	freeze.Frozen = f.public
-	f.alice("a snapshot of a file", method, freeze, allowed)
+	f.alice("a snapshot of a file", method, freeze, succeeds)
 	all, err := f.d.Snapshots(f.w.on(f.t, f.w.daemon), 0)
 	f.must(err)
 	for _, s := range all {
@@ -49,9 +49,9 @@ func (f *workerFiles) clones() {
 			q := request(command.DataCloneTree_STEP_COPY, 0)
 			q.Step.Snapshot = uint64(s.ID)
 			q.Step.Entries = []*command.DataCloneEntry{{From: f.public, Dir: staging, Name: []byte("frozen")}}
-			f.alice("from that snapshot", method, q, allowed)
+			f.alice("from that snapshot", method, q, succeeds)
 		}
 	}
 	freeze.Step.Step = command.DataCloneTree_STEP_CANCEL
-	f.alice("giving up", method, freeze, allowed)
+	f.alice("giving up", method, freeze, succeeds)
 }

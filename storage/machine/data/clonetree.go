@@ -110,7 +110,7 @@ func (x *cloner) loadCopy(e *command.DataCloneEntry) (*command.DataInode, error)
 		return nil, CloneEnded()
 	}
 	to, ok := loadInode(x.tx, file.Ino(e.Copy))
-	if !ok || to.Nlink == 0 || to.Parent != e.CopyDir {
+	if !ok || to.Nlink == 0 || to.Parent != e.CopyDir || to.Parent == noParent {
 		return nil, CloneEnded()
 	}
 	fits := !isDir(to) && to.Nlink < file.MaxLinks
