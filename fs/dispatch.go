@@ -391,6 +391,9 @@ func (d *dispatch) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Statu
 // StatFs is the cluster filesystem's everywhere, so that `df /dc` tells something.
 func (d *dispatch) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(h))
+	if d.synth.QuotaStatFs(cancel, h, out) {
+		return fuse.OK
+	}
 	if d.data == nil {
 		return d.synth.StatFs(cancel, h, out)
 	}

@@ -146,6 +146,7 @@ var sections = []section{
 	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
 	{"tables", tables},
+	{"table-quota", tableQuotas},
 	{"floor", floor},
 	{"put", puts},
 	{"get", gets},
