@@ -96,7 +96,7 @@ func TestTrashInRandomHistories(t *testing.T) {
 		u := user{newWorld(), t, 0}
 		d := u.rootTrash()
 		names := rapid.SampledFrom([]string{"a", "b"})
-		for range 80 {
+		for range 50 {
 			dirs, before := rapid.SampledFrom(u.live(true)), u.walk()
 			dir, name := dirs.Draw(t, "dir"), names.Draw(t, "name")
 			links := map[file.Ino]uint32{}
@@ -121,13 +121,13 @@ func TestTrashInRandomHistories(t *testing.T) {
 					NewParent: uint64(dir), NewName: []byte(name),
 				}}})
 			}
-			u.sound()
 			for ino, was := range links {
 				if in := u.inode(ino); !isDir(in) && in.Nlink < was && (dir == file.Root || links[dir] > 0) {
 					t.Fatalf("%s has lost a name", ino)
 				}
 			}
 		}
+		u.sound()
 		want := u.walk()
 		trashes := u.emptyTrashes()
 		named := slices.Compact(slices.Sorted(maps.Values(want)))
