@@ -282,7 +282,8 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 		with.continues = continues
 		put := &command.KVPut{
 			IfRevision: uint64(p.IfRevision), Undo: p.Undo && p.IfRevision != 0,
-			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
+			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), // it may outlast this call
+			Offset: uint64(p.Offset), Exclusive: p.Exclusive,
 			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
 		}
 		row, err = k.puts.ask(ctx, k.c, with, step[command.KVPut]{put, replacement}, size, alone)

@@ -134,7 +134,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
-	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports} {
+	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
+	for _, c := range chores {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	t.runMoves(ctx)

@@ -9,8 +9,7 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// The rules that tables and topics share (docs/design/safeguards.md). All methods accept nil, and none changes its
-// receiver.
+// The rules that tables and topics share (docs/design/safeguards.md). They accept nil, and change no receiver.
 
 func (g *Safeguards) clone() *Safeguards { return cmp.Or(proto.CloneOf(g), &Safeguards{}) }
 
@@ -77,3 +76,12 @@ func (c *SetSafeguards) By(admin bool) *SetSafeguards {
 	next.ByAdmin = admin
 	return next
 }
+
+// UnmarshalVTUnsafe is for the generated decoder of topic.proto. The message has no bytes to share.
+func (g *Safeguards) UnmarshalVTUnsafe(b []byte) error { return g.UnmarshalVT(b) }
+
+// UnmarshalVTUnsafe is like [Safeguards.UnmarshalVTUnsafe].
+func (c *SetSafeguards) UnmarshalVTUnsafe(b []byte) error { return c.UnmarshalVT(b) }
+
+// UnmarshalVTUnsafe is like [Safeguards.UnmarshalVTUnsafe].
+func (c *EndTrash) UnmarshalVTUnsafe(b []byte) error { return c.UnmarshalVT(b) }

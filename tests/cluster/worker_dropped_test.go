@@ -22,7 +22,8 @@ func checkDropped(t *testing.T, w *workerWorld) {
 	dropped := func(owner dc.Principal, name string) client.Descriptor {
 		d := made(kv.CreateTable(w.on(t, owner), name, 0o777))(t)
 		change := client.SafeguardChange{QuotaBytes: new(uint64(100)), Trash: new(time.Hour)}
-		if err := errors.Join(kv.SetSafeguards(t.Context(), d, change), kv.DropTable(t.Context(), d, false)); err != nil {
+		err := errors.Join(kv.SetSafeguards(t.Context(), d, change), kv.DropTable(t.Context(), d, false))
+		if err != nil {
 			t.Fatal(err)
 		}
 		return d
