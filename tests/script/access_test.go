@@ -219,7 +219,7 @@ var controlDirs = []string{
 }
 
 // userContent are the directories in those that show users' files, which have modes of their own.
-var userContent = []string{"at", "stale", "where", "files"}
+var userContent = []string{"at", "stale", "where", "files", "trash"}
 
 const ownerUID, otherUID = 54321, 54322
 
