@@ -121,6 +121,9 @@ func (o *operation) expire(c *command.DataExpire) (*command.DataResult, error) {
 		o.tx.Delete(dentryKey(inoOf(trash), c.Name))
 		switch in, ok := loadInode(o.tx, file.Ino(e.Ino)); {
 		case !ok:
+		case in.Snapshots:
+			trash.Nlink--
+			o.rescue(in)
 		case isDir(in) && !empty(o.tx, inoOf(in)):
 			o.who = e.Remover // a tree that was moved here whole may hold what they could not have deleted
 			o.detach(trash, in)

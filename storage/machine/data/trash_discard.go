@@ -135,7 +135,7 @@ func (d *discard) findMirrors() {
 	for i, dir := range d.dirs {
 		m := d.inode(ino)
 		if m.GetNlink() == 0 || m.Parent != parent || m.TrashEntry != entry || m.Btime != dir.Btime ||
-			!samePermissions(m, dir) || m.Trash != 0 || m.XattrBytes > 0 {
+			!samePermissions(m, dir) || m.Settings != nil || m.Trash != 0 || m.XattrBytes > 0 {
 			return
 		}
 		found = append(found, ino)
@@ -265,7 +265,10 @@ func (d *discard) completeMirror(m, dir *command.DataInode) {
 		d.tx.Set(xattrKey(inoOf(m), name), row.Value)
 		m.XattrBytes += uint32(len(name) + 1)
 	}
-	m.Settings, m.Ctime = StoredSettings(SettingsOf(m).Inherit(SettingsOf(dir))), d.now
+	m.Settings, m.Layout, m.Ctime = StoredSettings(file.Settings{}.Inherit(SettingsOf(dir))), dir.Layout, d.now
+	if m.Settings.GetReplicas() > 0 {
+		m.Settings.ReplicasUid = dir.Settings.GetReplicasUid()
+	}
 	if own := loadTrash(d.tx, dir.Ino, dir.Trash); own != nil {
 		own.Parent, m.Trash = m.Ino, own.Ino
 		d.put(own)
