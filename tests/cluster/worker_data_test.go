@@ -28,7 +28,7 @@ func init() {
 			"Data/Path", "Data/Tally", "Data/Make", "Data/Unlink", "Data/RemoveTree", "Data/Link", "Data/Rename",
 			"Data/SetAttr", "Data/SetXattr", "Data/RemoveXattr", "Data/Commit", "Data/Append", "Data/Clone",
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
-			"Data/Configure",
+			"Data/Configure", "Data/Changes",
 			"Data/CloneTree",
 		},
 		whileBusy: {
@@ -38,7 +38,7 @@ func init() {
 		asNode: {"Data/Lock", "Data/KeepLocks", "Data/AwaitRecall", "Data/Leases", "Data/Report"},
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
-			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors",
+			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},
@@ -238,6 +238,7 @@ func (f *workerFiles) changes() {
 		f.alice("a name", "Data/Link", &dcpb.DataLinkRequest{Ino: c.ino, Parent: f.alices, Name: a}, c.want)
 		f.alice("a name", "Data/Unlink", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: a}, c.want)
 		f.alice("a name", "Data/RemoveTree", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: b}, c.want)
+		f.alice("a directory", "Data/Changes", &dcpb.DataChangesRequest{Ino: c.dir}, c.want)
 		f.alice("a directory", "Data/Configure", &dcpb.DataConfigureRequest{Ino: c.dir}, c.want)
 		f.alice("a file", "Data/RemoveXattr", &dcpb.DataXattrRequest{Ino: c.ino, Name: []byte("user.b")}, c.want)
 	}

@@ -88,6 +88,8 @@ var controlFiles = []controlFile{
 	{"kv/NAME/.dc/watch", everybody, everybody, "progress"},
 
 	{"data/.dc/ctl", everybody, everybody, "# each command is checked as rm -r would be"},
+	{"data/.dc/watch", everybody, nobody, ""},
+	{"data/NAME/.dc/watch", everybody, nobody, ""},
 	{"data/.dc/locks", everybody, nobody, ""},
 	{"data/.dc/writeback", everybody, nobody, ""},
 	{"data/.dc/writeback.json", everybody, nobody, ""},
