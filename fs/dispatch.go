@@ -398,7 +398,9 @@ func (d *dispatch) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.St
 		return d.synth.StatFs(cancel, h, out)
 	}
 	in := *h
-	in.NodeId = DataRoot
+	if d.of(h.NodeId) != d.data {
+		in.NodeId = DataRoot
+	}
 	if st := d.data.StatFs(cancel, &in, out); st != fuse.ENOSYS {
 		return st
 	}

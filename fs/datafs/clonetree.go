@@ -40,6 +40,12 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	if err := f.keepOrder(bounded, nil); err != nil {
 		return err
 	}
+	var room reservation
+	defer func() { room.releaseCounted(ctx) }()
+	c.Admit = func(size file.Amount) (err error) {
+		room, err = f.reserveIn(ctx, dir, size)
+		return err
+	}
 	return service.CloneTree(ctx, c)
 }
 

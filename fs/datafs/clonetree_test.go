@@ -3,6 +3,7 @@ package datafs
 import (
 	"net/url"
 	"path"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -23,7 +24,7 @@ func FuzzParseClone(f *testing.F) {
 				want.Base, want.Source = file.Root, path.Clean(below)
 			}
 		}
-		if (err != nil) != path.IsAbs(want.Source) || err == nil && got != want {
+		if (err != nil) != path.IsAbs(want.Source) || err == nil && !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}
 	})

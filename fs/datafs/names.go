@@ -46,6 +46,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	}
 	f.failed.Store(0)
 	f.trash.note(a)
+	f.quotas.note(a)
 	n := f.open(a.Ino)
 	if n != nil {
 		if a, err = n.settled(ctx, a); err != nil {
@@ -92,7 +93,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
 	ctx, change := f.kernel.changeName(ctx, m.Dir, m.Name)
 	defer change.end(&st)
-	a, _, err := f.cfg.Service.Make(ctx, m)
+	a, _, err := f.makeInQuota(ctx, m)
 	if err != nil {
 		return f.status(ctx, err)
 	}
@@ -114,6 +115,11 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 			return f.status(ctx, err)
 		}
 	}
+	room, err := f.reserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	defer room.release()
 	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
 	defer change.end(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
@@ -176,8 +182,13 @@ func (f *FS) lostName(gone file.Ino) {
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
+	room, st := f.reserveRename(cancel, in, name, newName)
+	if st != fuse.OK {
+		return st
+	}
 	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
+	defer room.releaseCounted(ctx)
 	if err != nil {
 		return f.status(ctx, err)
 	}

@@ -46,6 +46,9 @@ func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) 
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
+	if change.QuotaBytes != 0 || change.QuotaFiles != 0 {
+		return f.setQuota(ctx, service, dir, change)
+	}
 	return service.Configure(ctx, dir, change)
 }
 

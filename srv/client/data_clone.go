@@ -31,6 +31,7 @@ type cloning struct {
 	unlisted []*cloneName // directories whose copies are still empty
 	batches  map[cloneBatch][]*cloneName
 	queued   int
+	size     file.Amount             // of what has been copied
 	copied   map[file.Ino]*cloneName // by source: files with further names, and inodes that are copied in part
 }
 
@@ -40,6 +41,7 @@ type cloneName struct {
 	name     string
 	from, to file.Ino
 	isDir    bool
+	bytes    int64
 	names    uint32 // of the source, less those that have been copied
 }
 
@@ -70,8 +72,11 @@ func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
 	}
 	x.staging = file.Ino(out.Staging)
 	top := &cloneName{dir: &cloneName{name: c.Source, to: x.staging}, name: c.Name}
-	top.from, top.isDir, top.names = source.Ino, source.IsDir(), 1
-	if err = x.copyTree(ctx, top); err == nil {
+	top.from, top.isDir, top.names, top.bytes = source.Ino, source.IsDir(), 1, source.Allocated
+	if err = x.copyTree(ctx, top); err == nil && c.Admit != nil {
+		err = c.Admit(x.size)
+	}
+	if err == nil {
 		_, err = x.step(ctx, command.DataCloneTree_STEP_FINISH, x.frozen)
 	}
 	if err != nil {
@@ -119,6 +124,7 @@ func (x *cloning) list(ctx context.Context, dir *cloneName) error {
 		}
 		for _, e := range page {
 			n := &cloneName{dir: dir, name: e.Name, from: e.Attr.Ino, isDir: e.Attr.IsDir(), names: e.Attr.Nlink}
+			n.bytes = e.Attr.Allocated
 			batch := cloneBatch{slot: n.from.Slot()}
 			if dir.to.Slot() != batch.slot {
 				batch.foreign = dir.to
@@ -197,6 +203,9 @@ func (x *cloning) note(n *cloneName, complete bool) {
 	first := cmp.Or(x.copied[n.from], n)
 	if x.copied[n.from] = first; !complete {
 		return
+	}
+	if first == n {
+		x.size = x.size.Plus(file.Amount{Bytes: n.bytes, Files: 1})
 	}
 	if first.names--; n.isDir || first.names == 0 {
 		delete(x.copied, n.from)

@@ -173,6 +173,9 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 	c := &command.DataCommand{
 		Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m},
 	}
+	if m.Quota != nil { // only a finalized cluster has quotas
+		c.Version = data.WritebackVersion
+	}
 	res, err := s.across(ctx, r, nil, c, r.NewID())
 	if errors.Is(err, dc.WrongEpoch) {
 		f.Text += "; it was being changed or moved, so it is left for the next check"

@@ -63,6 +63,7 @@ func (s *Service) Guard() guard.Table {
 
 		dcpb.Data_Stat_FullMethodName:   busy(nil),
 		dcpb.Data_Space_FullMethodName:  busy(nil),
+		dcpb.Data_Quota_FullMethodName:  busy(nil),
 		dcpb.Data_Locate_FullMethodName: busy(nil),
 
 		// A session of locks belongs to the node that began it. Those of opens and leases are random, and never shown.

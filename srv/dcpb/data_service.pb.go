@@ -103,10 +103,11 @@ type DataAttr struct {
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
 	Trash         uint64                 `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"` // a directory's own
 	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
-	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`    // a file.Layout
-	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`          // has access control lists
-	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`    // has extended attributes
-	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"` // a directory's own
+	Quotas        []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // as file.Attr.Quotas
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`        // a file.Layout
+	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`              // has access control lists
+	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`        // has extended attributes
+	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`     // a directory's own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +252,13 @@ func (x *DataAttr) GetIsTrash() bool {
 		return x.IsTrash
 	}
 	return false
+}
+
+func (x *DataAttr) GetQuotas() []uint64 {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
 }
 
 func (x *DataAttr) GetLayout() uint32 {
@@ -7678,7 +7686,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xde\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xf6\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7697,6 +7705,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x14\n" +
 	"\x05trash\x18< \x01(\x04R\x05trash\x12\x19\n" +
 	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x16\n" +
+	"\x06quotas\x18F \x03(\x04R\x06quotas\x12\x16\n" +
 	"\x06layout\x18( \x01(\rR\x06layout\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
@@ -8300,7 +8309,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xa1\x1b\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xd9\x1b\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -8356,7 +8365,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\tSnapshots\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12L\n" +
 	"\fReadSnapshot\x12\x1e.dc.v1.DataReadSnapshotRequest\x1a\x1c.dc.v1.DataReadSnapshotReply\x12L\n" +
 	"\fSnapshotStep\x12\x1e.dc.v1.DataSnapshotStepRequest\x1a\x1c.dc.v1.DataSnapshotStepReply\x12>\n" +
-	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x12@\n" +
+	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x126\n" +
+	"\x05Quota\x12\x16.dc.v1.DataStatRequest\x1a\x15.dc.v1.DataQuotaReply\x12@\n" +
 	"\bDelegate\x12\x1a.dc.v1.DataDelegateRequest\x1a\x18.dc.v1.DataDelegateReply\x12R\n" +
 	"\x0eKeepDelegation\x12 .dc.v1.DataKeepDelegationRequest\x1a\x1e.dc.v1.DataKeepDelegationReply\x12C\n" +
 	"\tWriteBack\x12\x1b.dc.v1.DataWriteBackRequest\x1a\x19.dc.v1.DataWriteBackReply2\xcc\x05\n" +
@@ -8514,9 +8524,10 @@ var file_data_service_proto_goTypes = []any{
 	(*DataCloneTreeReply)(nil),        // 122: dc.v1.DataCloneTreeReply
 	(*DataSnapshotReply)(nil),         // 123: dc.v1.DataSnapshotReply
 	(*DataSnapshotStepReply)(nil),     // 124: dc.v1.DataSnapshotStepReply
-	(*DataDelegateReply)(nil),         // 125: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 126: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 127: dc.v1.DataWriteBackReply
+	(*DataQuotaReply)(nil),            // 125: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 126: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 127: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 128: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
 	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
@@ -8664,92 +8675,94 @@ var file_data_service_proto_depIdxs = []int32{
 	115, // 142: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
 	116, // 143: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
 	117, // 144: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	118, // 145: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	119, // 146: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	120, // 147: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	85,  // 148: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	85,  // 149: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	87,  // 150: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	87,  // 151: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	89,  // 152: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	91,  // 153: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	93,  // 154: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	95,  // 155: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	97,  // 156: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	101, // 157: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	103, // 158: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	105, // 159: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 160: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 161: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 162: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 163: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 164: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	45,  // 165: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	121, // 166: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	109, // 167: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 168: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 169: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 170: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 171: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 172: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 173: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 174: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 175: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 176: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 177: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 178: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 179: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 180: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	122, // 181: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 182: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 183: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	60,  // 184: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	62,  // 185: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	64,  // 186: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	66,  // 187: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	70,  // 188: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	72,  // 189: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 190: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 191: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 192: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	76,  // 193: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	80,  // 194: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	80,  // 195: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	80,  // 196: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	82,  // 197: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	84,  // 198: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 199: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 200: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 201: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 202: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 203: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 204: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	47,  // 205: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	108, // 206: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	109, // 207: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	123, // 208: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	123, // 209: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	123, // 210: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 211: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	124, // 212: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 213: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	125, // 214: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	126, // 215: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	127, // 216: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	86,  // 217: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	86,  // 218: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	88,  // 219: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	88,  // 220: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	90,  // 221: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	92,  // 222: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	94,  // 223: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	96,  // 224: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	99,  // 225: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	102, // 226: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	104, // 227: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	106, // 228: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	160, // [160:229] is the sub-list for method output_type
-	91,  // [91:160] is the sub-list for method input_type
+	12,  // 145: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	118, // 146: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	119, // 147: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	120, // 148: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	85,  // 149: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	85,  // 150: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	87,  // 151: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	87,  // 152: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	89,  // 153: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	91,  // 154: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	93,  // 155: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	95,  // 156: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	97,  // 157: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	101, // 158: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	103, // 159: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	105, // 160: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 161: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 162: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 163: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 164: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 165: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	45,  // 166: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	121, // 167: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	109, // 168: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 169: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 170: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 171: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 172: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 173: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 174: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 176: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 177: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 178: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 179: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 180: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 181: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	122, // 182: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 183: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 184: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	60,  // 185: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	62,  // 186: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	64,  // 187: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	66,  // 188: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	70,  // 189: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	72,  // 190: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 191: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 192: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 193: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	76,  // 194: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	80,  // 195: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	80,  // 196: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	80,  // 197: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	82,  // 198: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	84,  // 199: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 200: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 201: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 202: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 203: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 204: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 205: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	47,  // 206: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	108, // 207: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	109, // 208: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	123, // 209: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 210: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 211: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 212: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	124, // 213: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 214: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	125, // 215: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	126, // 216: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	127, // 217: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	128, // 218: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	86,  // 219: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	86,  // 220: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	88,  // 221: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	88,  // 222: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	90,  // 223: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	92,  // 224: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	94,  // 225: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	96,  // 226: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	99,  // 227: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	102, // 228: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	104, // 229: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	106, // 230: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	161, // [161:231] is the sub-list for method output_type
+	91,  // [91:161] is the sub-list for method input_type
 	91,  // [91:91] is the sub-list for extension type_name
 	91,  // [91:91] is the sub-list for extension extendee
 	0,   // [0:91] is the sub-list for field type_name
@@ -8760,6 +8773,7 @@ func file_data_service_proto_init() {
 	if File_data_service_proto != nil {
 		return
 	}
+	file_data_quota_proto_init()
 	file_data_snapshot_proto_init()
 	file_data_clone_proto_init()
 	file_data_watch_proto_init()

@@ -76,6 +76,7 @@ const (
 	Data_ReadSnapshot_FullMethodName   = "/dc.v1.Data/ReadSnapshot"
 	Data_SnapshotStep_FullMethodName   = "/dc.v1.Data/SnapshotStep"
 	Data_Configure_FullMethodName      = "/dc.v1.Data/Configure"
+	Data_Quota_FullMethodName          = "/dc.v1.Data/Quota"
 	Data_Delegate_FullMethodName       = "/dc.v1.Data/Delegate"
 	Data_KeepDelegation_FullMethodName = "/dc.v1.Data/KeepDelegation"
 	Data_WriteBack_FullMethodName      = "/dc.v1.Data/WriteBack"
@@ -173,6 +174,8 @@ type DataClient interface {
 	SnapshotStep(ctx context.Context, in *DataSnapshotStepRequest, opts ...grpc.CallOption) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// Quota tells what this group knows of a directory's quota. Any group answers.
+	Quota(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataQuotaReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
 	Delegate(ctx context.Context, in *DataDelegateRequest, opts ...grpc.CallOption) (*DataDelegateReply, error)
 	// KeepDelegation renews a delegation, and waits a moment for its recall.
@@ -732,6 +735,16 @@ func (c *dataClient) Configure(ctx context.Context, in *DataConfigureRequest, op
 	return out, nil
 }
 
+func (c *dataClient) Quota(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataQuotaReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataQuotaReply)
+	err := c.cc.Invoke(ctx, Data_Quota_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Delegate(ctx context.Context, in *DataDelegateRequest, opts ...grpc.CallOption) (*DataDelegateReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataDelegateReply)
@@ -854,6 +867,8 @@ type DataServer interface {
 	SnapshotStep(context.Context, *DataSnapshotStepRequest) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error)
+	// Quota tells what this group knows of a directory's quota. Any group answers.
+	Quota(context.Context, *DataStatRequest) (*DataQuotaReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
 	Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error)
 	// KeepDelegation renews a delegation, and waits a moment for its recall.
@@ -1031,6 +1046,9 @@ func (UnimplementedDataServer) SnapshotStep(context.Context, *DataSnapshotStepRe
 }
 func (UnimplementedDataServer) Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
+}
+func (UnimplementedDataServer) Quota(context.Context, *DataStatRequest) (*DataQuotaReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Quota not implemented")
 }
 func (UnimplementedDataServer) Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delegate not implemented")
@@ -2023,6 +2041,24 @@ func _Data_Configure_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Quota_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Quota(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Quota_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Quota(ctx, req.(*DataStatRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Delegate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataDelegateRequest)
 	if err := dec(in); err != nil {
@@ -2295,6 +2331,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Configure",
 			Handler:    _Data_Configure_Handler,
+		},
+		{
+			MethodName: "Quota",
+			Handler:    _Data_Quota_Handler,
 		},
 		{
 			MethodName: "Delegate",

@@ -1186,9 +1186,10 @@ func (x *DataRelayout) GetIno() uint64 {
 // DataRelayoutProgress is stored while such steps are left.
 type DataRelayoutProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`    // whose change has made them necessary
-	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"` // the last entry that is done
-	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`    // the extents before this offset are done
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`                                  // whose change has made them necessary
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`                               // the last entry that is done
+	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`                                  // the extents before this offset are done
+	OnlyQuotas    bool                   `protobuf:"varint,70,opt,name=only_quotas,json=onlyQuotas,proto3" json:"only_quotas,omitempty"` // the walk leaves layouts as they are
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1242,6 +1243,13 @@ func (x *DataRelayoutProgress) GetOff() int64 {
 		return x.Off
 	}
 	return 0
+}
+
+func (x *DataRelayoutProgress) GetOnlyQuotas() bool {
+	if x != nil {
+		return x.OnlyQuotas
+	}
+	return false
 }
 
 // DataLayoutRefs counts the extents in a block that have one layout.
@@ -3201,8 +3209,9 @@ type DataRepair struct {
 	Subdirectories uint32 `protobuf:"varint,3,opt,name=subdirectories,proto3" json:"subdirectories,omitempty"`
 	DirVersion     uint64 `protobuf:"varint,4,opt,name=dir_version,json=dirVersion,proto3" json:"dir_version,omitempty"`
 	// What the sums said when they were counted, and what came out.
-	Was           *DataUsage `protobuf:"bytes,5,opt,name=was,proto3" json:"was,omitempty"`
-	Is            *DataUsage `protobuf:"bytes,6,opt,name=is,proto3" json:"is,omitempty"`
+	Was           *DataUsage       `protobuf:"bytes,5,opt,name=was,proto3" json:"was,omitempty"`
+	Is            *DataUsage       `protobuf:"bytes,6,opt,name=is,proto3" json:"is,omitempty"`
+	Quota         *DataQuotaRepair `protobuf:"bytes,70,opt,name=quota,proto3" json:"quota,omitempty"` // version 8: it mends only this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3275,6 +3284,13 @@ func (x *DataRepair) GetWas() *DataUsage {
 func (x *DataRepair) GetIs() *DataUsage {
 	if x != nil {
 		return x.Is
+	}
+	return nil
+}
+
+func (x *DataRepair) GetQuota() *DataQuotaRepair {
+	if x != nil {
+		return x.Quota
 	}
 	return nil
 }
@@ -5030,22 +5046,27 @@ type DataInode struct {
 	XattrBytes uint32                 `protobuf:"varint,19,opt,name=xattr_bytes,json=xattrBytes,proto3" json:"xattr_bytes,omitempty"` // names with their NULs; 0 means no attributes
 	Extents    uint64                 `protobuf:"varint,20,opt,name=extents,proto3" json:"extents,omitempty"`
 	// Access control lists as setxattr(2) takes them. acl is there only if it says more than mode.
-	Acl               []byte           `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
-	DefaultAcl        []byte           `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
-	Trash             uint64           `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
-	TrashAgeNs        int64            `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
-	TrashEntry        uint64           `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
-	OpenEntries       []*DataOpenEntry `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
-	Linkable          bool             `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
-	Cloner            *uint32          `protobuf:"varint,55,opt,name=cloner,proto3,oneof" json:"cloner,omitempty"`                       // of a staging directory: the user who builds a clone in it
-	Cloning           *DataCloneCursor `protobuf:"bytes,56,opt,name=cloning,proto3" json:"cloning,omitempty"`                            // of a copy that still lacks extents or attributes
-	Listed            bool             `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
-	Capability        bool             `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
-	Snapshots         bool             `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
-	SnapshotsRevision uint64           `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
-	Layout            *DataLayout      `protobuf:"bytes,40,opt,name=layout,proto3" json:"layout,omitempty"`           // absent for the default
-	Settings          *DataSettings    `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
-	Delegation        uint64           `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
+	Acl               []byte            `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
+	DefaultAcl        []byte            `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
+	Trash             uint64            `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
+	TrashAgeNs        int64             `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
+	TrashEntry        uint64            `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
+	OpenEntries       []*DataOpenEntry  `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
+	Linkable          bool              `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
+	Cloner            *uint32           `protobuf:"varint,55,opt,name=cloner,proto3,oneof" json:"cloner,omitempty"`                       // of a staging directory: the user who builds a clone in it
+	Cloning           *DataCloneCursor  `protobuf:"bytes,56,opt,name=cloning,proto3" json:"cloning,omitempty"`                            // of a copy that still lacks extents or attributes
+	Listed            bool              `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
+	Capability        bool              `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
+	Snapshots         bool              `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
+	SnapshotsRevision uint64            `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
+	Layout            *DataLayout       `protobuf:"bytes,40,opt,name=layout,proto3" json:"layout,omitempty"`                                                // absent for the default
+	Settings          *DataSettings     `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                                            // of a directory
+	Delegation        uint64            `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                                      // means nothing once that has ended
+	Quotas            []*DataQuotaNames `protobuf:"bytes,70,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                // that it counts towards
+	Recounting        []uint64          `protobuf:"varint,71,rep,packed,name=recounting,proto3" json:"recounting,omitempty"`                                // quotas that a directory has entered or left, and its entries not yet
+	QuotaReleased     int64             `protobuf:"varint,72,opt,name=quota_released,json=quotaReleased,proto3" json:"quota_released,omitempty"`            // bytes that stopped counting when it lost its last name
+	QuotaBytesLocked  bool              `protobuf:"varint,73,opt,name=quota_bytes_locked,json=quotaBytesLocked,proto3" json:"quota_bytes_locked,omitempty"` // root has set the limit
+	QuotaFilesLocked  bool              `protobuf:"varint,74,opt,name=quota_files_locked,json=quotaFilesLocked,proto3" json:"quota_files_locked,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -5332,10 +5353,46 @@ func (x *DataInode) GetDelegation() uint64 {
 	return 0
 }
 
+func (x *DataInode) GetQuotas() []*DataQuotaNames {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+func (x *DataInode) GetRecounting() []uint64 {
+	if x != nil {
+		return x.Recounting
+	}
+	return nil
+}
+
+func (x *DataInode) GetQuotaReleased() int64 {
+	if x != nil {
+		return x.QuotaReleased
+	}
+	return 0
+}
+
+func (x *DataInode) GetQuotaBytesLocked() bool {
+	if x != nil {
+		return x.QuotaBytesLocked
+	}
+	return false
+}
+
+func (x *DataInode) GetQuotaFilesLocked() bool {
+	if x != nil {
+		return x.QuotaFilesLocked
+	}
+	return false
+}
+
 type DataDentry struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Ino   uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	Type  uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Ino    uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Type   uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	Quotas []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // in which the inode counts this name, outermost first
 	// Only of the entries of a trash.
 	Removed       int64       `protobuf:"fixed64,60,opt,name=removed,proto3" json:"removed,omitempty"`
 	Remover       *DataCaller `protobuf:"bytes,61,opt,name=remover,proto3" json:"remover,omitempty"`
@@ -5387,6 +5444,13 @@ func (x *DataDentry) GetType() uint32 {
 	return 0
 }
 
+func (x *DataDentry) GetQuotas() []uint64 {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
 func (x *DataDentry) GetRemoved() int64 {
 	if x != nil {
 		return x.Removed
@@ -5397,6 +5461,214 @@ func (x *DataDentry) GetRemoved() int64 {
 func (x *DataDentry) GetRemover() *DataCaller {
 	if x != nil {
 		return x.Remover
+	}
+	return nil
+}
+
+// DataQuotaNames is how many names an inode has below a directory with a quota.
+type DataQuotaNames struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           uint64                 `protobuf:"varint,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Names         int32                  `protobuf:"varint,2,opt,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaNames) Reset() {
+	*x = DataQuotaNames{}
+	mi := &file_data_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaNames) ProtoMessage() {}
+
+func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
+func (*DataQuotaNames) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *DataQuotaNames) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataQuotaNames) GetNames() int32 {
+	if x != nil {
+		return x.Names
+	}
+	return 0
+}
+
+// DataQuotaCount is the stored sum over one slot's inodes in one quota.
+type DataQuotaCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Files int64                  `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`
+	Dirs  int64                  `protobuf:"varint,2,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Bytes int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The sums of the upper and the lower 32 bits of the sizes. Sparse files could overflow a single sum.
+	SizeHigh      int64 `protobuf:"varint,4,opt,name=size_high,json=sizeHigh,proto3" json:"size_high,omitempty"`
+	SizeLow       int64 `protobuf:"varint,5,opt,name=size_low,json=sizeLow,proto3" json:"size_low,omitempty"`
+	Recounting    int64 `protobuf:"varint,6,opt,name=recounting,proto3" json:"recounting,omitempty"` // directories
+	Removing      int64 `protobuf:"varint,7,opt,name=removing,proto3" json:"removing,omitempty"`     // trees
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaCount) Reset() {
+	*x = DataQuotaCount{}
+	mi := &file_data_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaCount) ProtoMessage() {}
+
+func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
+func (*DataQuotaCount) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *DataQuotaCount) GetFiles() int64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetDirs() int64 {
+	if x != nil {
+		return x.Dirs
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetSizeHigh() int64 {
+	if x != nil {
+		return x.SizeHigh
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetSizeLow() int64 {
+	if x != nil {
+		return x.SizeLow
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetRecounting() int64 {
+	if x != nil {
+		return x.Recounting
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetRemoving() int64 {
+	if x != nil {
+		return x.Removing
+	}
+	return 0
+}
+
+// DataQuotaRepair mends a count of the quota of DataRepair.ino, or without was the quotas that this inode is in.
+type DataQuotaRepair struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Was           *DataQuotaCount        `protobuf:"bytes,2,opt,name=was,proto3" json:"was,omitempty"`
+	Is            *DataQuotaCount        `protobuf:"bytes,3,opt,name=is,proto3" json:"is,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaRepair) Reset() {
+	*x = DataQuotaRepair{}
+	mi := &file_data_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaRepair) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaRepair) ProtoMessage() {}
+
+func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
+func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *DataQuotaRepair) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataQuotaRepair) GetWas() *DataQuotaCount {
+	if x != nil {
+		return x.Was
+	}
+	return nil
+}
+
+func (x *DataQuotaRepair) GetIs() *DataQuotaCount {
+	if x != nil {
+		return x.Is
 	}
 	return nil
 }
@@ -5416,7 +5688,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5428,7 +5700,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5441,7 +5713,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -5498,7 +5770,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5510,7 +5782,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5523,7 +5795,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -5566,7 +5838,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5578,7 +5850,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5591,7 +5863,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -5632,7 +5904,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5916,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5929,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -5678,7 +5950,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5962,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5975,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -5810,11 +6082,13 @@ const file_data_proto_rawDesc = "" +
 	"\ruser_replicas\x18\x03 \x01(\rR\fuserReplicas\x12\x10\n" +
 	"\x03uid\x18\x04 \x01(\rR\x03uid\" \n" +
 	"\fDataRelayout\x12\x10\n" +
-	"\x03ino\x18\x01 \x01(\x04R\x03ino\"P\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\"q\n" +
 	"\x14DataRelayoutProgress\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
-	"\x03off\x18\x03 \x01(\x03R\x03off\"<\n" +
+	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x1f\n" +
+	"\vonly_quotas\x18F \x01(\bR\n" +
+	"onlyQuotas\"<\n" +
 	"\x0eDataLayoutRefs\x12\x16\n" +
 	"\x06layout\x18\x01 \x01(\rR\x06layout\x12\x12\n" +
 	"\x04refs\x18\x02 \x01(\x05R\x04refs\"\x9d\x01\n" +
@@ -5981,7 +6255,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\"\x1f\n" +
 	"\tDataPurge\x12\x12\n" +
-	"\x04inos\x18\x01 \x03(\x04R\x04inos\"\xd1\x01\n" +
+	"\x04inos\x18\x01 \x03(\x04R\x04inos\"\x87\x02\n" +
 	"\n" +
 	"DataRepair\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -5990,7 +6264,8 @@ const file_data_proto_rawDesc = "" +
 	"\vdir_version\x18\x04 \x01(\x04R\n" +
 	"dirVersion\x12*\n" +
 	"\x03was\x18\x05 \x01(\v2\x18.dc.command.v1.DataUsageR\x03was\x12(\n" +
-	"\x02is\x18\x06 \x01(\v2\x18.dc.command.v1.DataUsageR\x02is\"@\n" +
+	"\x02is\x18\x06 \x01(\v2\x18.dc.command.v1.DataUsageR\x02is\x124\n" +
+	"\x05quota\x18F \x01(\v2\x1e.dc.command.v1.DataQuotaRepairR\x05quota\"@\n" +
 	"\n" +
 	"DataForget\x122\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x1a.dc.command.v1.DataGarbageR\x06blocks\"7\n" +
@@ -6149,7 +6424,8 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\xb5\b\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\x8f\n" +
+	"\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -6196,14 +6472,39 @@ const file_data_proto_rawDesc = "" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
-	"delegationB\t\n" +
-	"\a_cloner\"\x81\x01\n" +
+	"delegation\x125\n" +
+	"\x06quotas\x18F \x03(\v2\x1d.dc.command.v1.DataQuotaNamesR\x06quotas\x12\x1e\n" +
+	"\n" +
+	"recounting\x18G \x03(\x04R\n" +
+	"recounting\x12%\n" +
+	"\x0equota_released\x18H \x01(\x03R\rquotaReleased\x12,\n" +
+	"\x12quota_bytes_locked\x18I \x01(\bR\x10quotaBytesLocked\x12,\n" +
+	"\x12quota_files_locked\x18J \x01(\bR\x10quotaFilesLockedB\t\n" +
+	"\a_cloner\"\x99\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\rR\x04type\x12\x18\n" +
+	"\x04type\x18\x02 \x01(\rR\x04type\x12\x16\n" +
+	"\x06quotas\x18F \x03(\x04R\x06quotas\x12\x18\n" +
 	"\aremoved\x18< \x01(\x10R\aremoved\x123\n" +
-	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"\xbc\x01\n" +
+	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"8\n" +
+	"\x0eDataQuotaNames\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x14\n" +
+	"\x05names\x18\x02 \x01(\x05R\x05names\"\xc4\x01\n" +
+	"\x0eDataQuotaCount\x12\x14\n" +
+	"\x05files\x18\x01 \x01(\x03R\x05files\x12\x12\n" +
+	"\x04dirs\x18\x02 \x01(\x03R\x04dirs\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1b\n" +
+	"\tsize_high\x18\x04 \x01(\x03R\bsizeHigh\x12\x19\n" +
+	"\bsize_low\x18\x05 \x01(\x03R\asizeLow\x12\x1e\n" +
+	"\n" +
+	"recounting\x18\x06 \x01(\x03R\n" +
+	"recounting\x12\x1a\n" +
+	"\bremoving\x18\a \x01(\x03R\bremoving\"\x85\x01\n" +
+	"\x0fDataQuotaRepair\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12/\n" +
+	"\x03was\x18\x02 \x01(\v2\x1d.dc.command.v1.DataQuotaCountR\x03was\x12-\n" +
+	"\x02is\x18\x03 \x01(\v2\x1d.dc.command.v1.DataQuotaCountR\x02is\"\xbc\x01\n" +
 	"\vDataRemoval\x121\n" +
 	"\x06caller\x18\x01 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x0e\n" +
@@ -6242,7 +6543,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -6308,15 +6609,18 @@ var file_data_proto_goTypes = []any{
 	(*DataResult)(nil),           // 61: dc.command.v1.DataResult
 	(*DataInode)(nil),            // 62: dc.command.v1.DataInode
 	(*DataDentry)(nil),           // 63: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),          // 64: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 65: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 66: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 67: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 68: dc.command.v1.DataUsage
-	(*DataCatalogStep)(nil),      // 69: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 70: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 71: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 72: dc.command.v1.DataDropVersions
+	(*DataQuotaNames)(nil),       // 64: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 65: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 66: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 67: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 68: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 69: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 70: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 71: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),      // 72: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 73: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 74: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 75: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
@@ -6351,10 +6655,10 @@ var file_data_proto_depIdxs = []int32{
 	22, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	69, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	70, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	71, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	72, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	72, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	73, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	74, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	75, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
 	43, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
@@ -6364,7 +6668,7 @@ var file_data_proto_depIdxs = []int32{
 	10, // 42: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
 	3,  // 43: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
 	52, // 44: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	64, // 45: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	67, // 45: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
 	24, // 46: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
 	27, // 47: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
 	28, // 48: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
@@ -6373,41 +6677,45 @@ var file_data_proto_depIdxs = []int32{
 	27, // 51: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
 	28, // 52: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
 	27, // 53: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	68, // 54: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	68, // 55: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	39, // 56: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	41, // 57: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	30, // 58: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	30, // 59: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 60: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	44, // 61: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	52, // 62: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	52, // 63: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	51, // 64: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	57, // 65: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	58, // 66: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 67: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 68: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	52, // 69: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	27, // 70: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	60, // 71: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	62, // 72: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	51, // 73: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	24, // 74: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	64, // 75: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 76: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	23, // 77: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	45, // 78: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 79: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 80: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	16, // 81: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	16, // 82: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 83: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	84, // [84:84] is the sub-list for method output_type
-	84, // [84:84] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	71, // 54: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	71, // 55: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	66, // 56: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	39, // 57: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	41, // 58: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	30, // 59: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	30, // 60: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 61: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	44, // 62: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	52, // 63: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	52, // 64: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	51, // 65: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	57, // 66: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	58, // 67: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 68: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 69: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	52, // 70: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	27, // 71: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	60, // 72: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	62, // 73: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	51, // 74: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	24, // 75: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	67, // 76: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 77: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	23, // 78: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	45, // 79: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 80: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 81: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	64, // 82: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 83: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	65, // 84: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	65, // 85: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 86: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 87: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -6467,7 +6775,7 @@ func file_data_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   66,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -32,6 +32,7 @@ func init() {
 			"Data/CloneTree",
 		},
 		whileBusy: {
+			"Data/Quota",
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
 			"Block/Have", "Block/Space",
 		},

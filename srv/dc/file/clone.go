@@ -10,6 +10,8 @@ type TreeClone struct {
 	// The copy gets Name in Dir.
 	Dir  Ino
 	Name string
+	// Admit, if set, is told the size of the complete copy before that gets its name, and may refuse it.
+	Admit func(Amount) error
 }
 
 // Limits of clones.

@@ -91,6 +91,7 @@ type Attr struct {
 	Settings Settings // a directory's own
 	Trash    Ino      // a directory's own .dc/trash, or 0
 	IsTrash  bool
+	Quotas   Quotas // that limit a file's growth or a directory's entries
 }
 
 // IsDir tells a directory.

@@ -13,7 +13,7 @@ import (
 
 // A Finding is something that the rows should not say. None can come of commands; each is worth a report.
 type Finding struct {
-	What  string // links, entry, extents, references, usage
+	What  string // links, entry, extents, references, usage, quota
 	Where string
 	Text  string
 	Mend  *command.DataRepair // what puts it right; nil: nothing can. Findings in a row may share one.
@@ -80,6 +80,7 @@ func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n 
 		if c.share.Has(inoOf(in).Slot()) {
 			c.names(in)
 			c.content(in)
+			c.quotas(in)
 		}
 	}
 	if len(page) == limit {
@@ -308,6 +309,7 @@ func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding
 	}
 	if part == 0 {
 		c.usage()
+		c.quotaCounts()
 	}
 	return n, c.found
 }

@@ -23,6 +23,7 @@ const (
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
 	kindPlanner = 'N' // -> "on" or "off"; without it the planner is off
 	kindOrphan  = 'P' // inode -> time it lost its last name
+	kindQuota   = 'Q' // directory, slot -> DataQuotaCount; alone -> nothing, once there has been one
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession
 	kindDecided = 'T' // loan -> DataSettle, until its lender has it

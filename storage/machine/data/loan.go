@@ -80,7 +80,7 @@ func Loan(rd storage.Reader, c *command.DataLend) *command.DataLoan {
 
 // lentRows gives what commands about names read of an inode: itself, the entries of those names, its first entry for [empty], and its first two back links for [operation.dropLink].
 func lentRows(rd storage.Reader, ino file.Ino, names [][]byte) (rows []*command.DataRow) {
-	keys := [][]byte{inodeKey(ino)}
+	keys := [][]byte{inodeKey(ino), relayoutKey(ino)}
 	for _, name := range names {
 		if len(name) <= dc.MaxNameBytes {
 			keys = append(keys, dentryKey(ino, name))

@@ -103,7 +103,8 @@ func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, 
 	if c.Version < FirstVersion || c.Version > newest {
 		panic(fmt.Sprintf("data: command of version %d, this build knows %d", c.Version, newest))
 	}
-	o := newOperation(tx, c)
+	counted := &quotaTx{Tx: tx}
+	o := newOperation(counted, c)
 	o.changes = changes
 	run := o.whole
 	if o.share.Spread() || len(o.delegations) > 0 || c.GetCloneTree() != nil {
@@ -113,6 +114,7 @@ func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
+	counted.finish()
 	if len(o.touched) > 0 {
 		tx.Emit(Touched{c.Request, o.touched})
 	}
@@ -280,5 +282,6 @@ func Bare(in *command.DataInode) *command.DataInode {
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
+		Quotas: in.Quotas,
 	}
 }

@@ -103,6 +103,7 @@ func (o *operation) makeNameless(c *command.DataMake) (*command.DataResult, erro
 	}
 	in := o.newInode(dir, c)
 	in.Nlink, in.Linkable = 0, c.Linkable
+	o.enterQuotas(dir, in)
 	o.orphan(in)
 	o.put(in)
 	return answer(in), nil
@@ -135,9 +136,10 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	return nil
 }
 
-// enter writes the directory entry.
+// enter writes the directory entry. The caller stores in afterwards.
 func (o *operation) enter(dir *command.DataInode, name []byte, in *command.DataInode) {
-	o.tx.Set(dentryKey(inoOf(dir), name), encode(&command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask}))
+	d := &command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask, Quotas: o.enterQuotas(dir, in)}
+	o.tx.Set(dentryKey(inoOf(dir), name), encode(d))
 }
 
 func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
@@ -227,6 +229,7 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 		kept = o.planDiscard(dir, in, c.Name, whole, false)
 	}
 	o.changes.removed(dir, c.Name, in)
+	o.leaveQuotas(dir, c.Name, in)
 	o.tx.Delete(dentryKey(inoOf(dir), c.Name))
 	res := &command.DataResult{}
 	switch {
@@ -286,6 +289,9 @@ func (o *operation) lose(dir *command.DataInode, name []byte, in *command.DataIn
 // orphan has in wait for its purge.
 func (o *operation) orphan(in *command.DataInode) {
 	o.abandonTrash(in)
+	if len(in.Quotas) > 0 { // deleting makes room at once, not with the purge
+		in.QuotaReleased = in.Allocated
+	}
 	o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
 	o.tx.Emit(Orphaned{Ino: inoOf(in)})
 }

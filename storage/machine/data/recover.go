@@ -109,7 +109,9 @@ func (l Layout) GroupOf(slot uint16) int {
 // layout. It gives up the slots that it has forgotten to have released. It returns the slots of which their group may
 // have any part of the rows. Later epochs of file locks are above floor.
 func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []uint16) {
-	o := newOperation(tx, &command.DataCommand{})
+	counted := &quotaTx{Tx: tx}
+	defer counted.finish()
+	o := newOperation(counted, &command.DataCommand{})
 	u := o.space()
 	u.Seq += skippedInodes
 	tx.Delete(delegationsKey())

@@ -15,7 +15,8 @@ const (
 // RelayoutQueued is emitted when an inode is added to [Relayouts].
 type RelayoutQueued struct{}
 
-// Relayouts lists up to limit inodes, after one, whose entries or extents have yet to get their layout.
+// Relayouts lists up to limit inodes, after one, whose entries or extents have yet to get their layout or
+// their quotas.
 func Relayouts(rd storage.Reader, from file.Ino, limit int) []file.Ino {
 	return inosOf(rd, kindLayout, from, limit)
 }
@@ -39,7 +40,10 @@ func (o *operation) relayout(c *command.DataRelayout) (*command.DataResult, erro
 	switch in, ok := loadInode(o.tx, ino); {
 	case !ok:
 	case isDir(in):
-		res.More = o.relayoutDir(in, at)
+		if res.More = o.relayoutDir(in, at); !res.More && in.Recounting != nil {
+			in.Recounting = nil
+			o.put(in)
+		}
 	default:
 		at.Off, res.More = o.relayoutFile(in, at.Off)
 	}
@@ -53,18 +57,24 @@ func (o *operation) relayout(c *command.DataRelayout) (*command.DataResult, erro
 
 func (o *operation) relayoutDir(dir *command.DataInode, at *command.DataRelayoutProgress) (more bool) {
 	var page []*command.DataName
+	var rows []*command.DataDentry
 	for name, d := range Entries(o.tx, inoOf(dir), string(at.After)) {
 		// Only the first inode of a step may have to be borrowed.
 		if more = len(page) == relayoutNames || len(page) > 0 && !o.share.Free(file.Ino(d.Ino)); more {
 			break
 		}
-		page = append(page, &command.DataName{Name: []byte(name), Ino: d.Ino})
+		page, rows = append(page, &command.DataName{Name: []byte(name), Ino: d.Ino}), append(rows, d)
 	}
 	left := uint64(relayoutExtents)
-	for _, e := range page {
+	for i, e := range page {
 		at.After = e.Name
 		in, ok := loadInode(o.tx, file.Ino(e.Ino))
 		if !ok || isDir(in) && !knowsName(o.tx, in, inoOf(dir), e.Name) { // damage, which could be a loop
+			continue
+		}
+		// A borrowed inode is counted when its loan is settled. Until then dir must show that the count is incomplete.
+		more = more || dir.Recounting != nil && !o.share.Free(inoOf(in))
+		if o.recountEntry(dir, e.Name, rows[i], in); at.OnlyQuotas {
 			continue
 		}
 		was := LayoutOf(in)

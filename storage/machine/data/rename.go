@@ -164,6 +164,8 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 func (o *operation) replace(m *move) *command.DataResult {
 	o.changes.renamed(file.ChangeRename, m)
 	res := &command.DataResult{}
+	o.leaveQuotas(m.dir, m.name, m.in)
+	o.leaveQuotas(m.newDir, m.newName, m.victim)
 	o.tx.Delete(dentryKey(inoOf(m.dir), m.name))
 	if m.victim != nil && m.kept == nil {
 		o.lose(m.newDir, m.newName, m.victim, res)
@@ -186,6 +188,8 @@ func (o *operation) replace(m *move) *command.DataResult {
 func (o *operation) exchange(m *move) *command.DataResult {
 	o.changes.renamed(file.ChangeExchange, m)
 	o.enterLayout(m.dir, m.victim)
+	o.leaveQuotas(m.dir, m.name, m.in)
+	o.leaveQuotas(m.newDir, m.newName, m.victim)
 	o.enter(m.newDir, m.newName, m.in)
 	o.enter(m.dir, m.name, m.victim)
 	o.moveLink(m.in, inoOf(m.dir), m.name, inoOf(m.newDir), bytes.Clone(m.newName))

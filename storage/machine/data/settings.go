@@ -19,12 +19,17 @@ func (o *operation) configure(c *command.DataConfigure) (*command.DataResult, er
 	if err := needOwner(op, dir, o.who); err != nil {
 		return nil, err
 	}
+	if err := o.mayChangeQuota(dir, c.Settings); err != nil {
+		return nil, err
+	}
+	quotas := QuotasOf(dir)
 	o.listSchedule(dir, c.Settings)
 	dir.Settings = changedSettings(dir.Settings, c.Settings)
 	if err := o.updateTrash(dir); err != nil {
 		return nil, err
 	}
 	o.configureLayout(dir, c.Settings)
+	o.configureQuota(dir, c.Settings, quotas)
 	dir.Ctime = o.now
 	o.put(dir)
 	return answer(dir), nil

@@ -227,7 +227,7 @@ func (d *discard) prepareTrash() (trash *command.DataInode) {
 
 // add enters in into the trash or a mirror, stores that, and returns the name that it has used.
 func (d *discard) add(dir *command.DataInode, name []byte, in *command.DataInode) []byte {
-	e := &command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask}
+	e := &command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask, Quotas: d.enterQuotas(dir, in)}
 	if IsTrash(dir) {
 		name, e.Removed, dir.Mtime = d.entry, d.now, d.now // a mirror keeps the mtime of its directory
 		e.Remover = &command.DataCaller{Uid: d.who.GetUid(), Gid: d.who.GetGid(), Groups: d.who.GetGroups()}

@@ -226,6 +226,7 @@ func (p *pruner) remove(name []byte, in *command.DataInode) {
 		return
 	}
 	p.changes.removed(p.dir, name, in)
+	p.leaveQuotas(p.dir, name, in)
 	p.tx.Delete(dentryKey(inoOf(p.dir), name))
 	p.lose(p.dir, name, in, &command.DataResult{})
 	p.touch(p.dir)
