@@ -36,6 +36,9 @@ func (d *dispatch) of(id uint64) fuse.RawFileSystem {
 	if d.data == nil || id == synth.RootID || id&synth.IDBit != 0 {
 		return d.synth
 	}
+	if data, ok := d.data.(controlFinder); ok {
+		return data.ServerOf(id)
+	}
 	return d.data
 }
 
@@ -80,17 +83,20 @@ func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 	return st
 }
 
-// A trashFinder leads from a synthetic .dc back into the cluster filesystem.
-type trashFinder interface {
-	LookupTrash(cancel <-chan struct{}, h *fuse.InHeader, key string, out *fuse.EntryOut) (_ fuse.Status, answered bool)
+// A controlFinder leads from a synthetic .dc back into the cluster filesystem, or into one of its snapshots.
+type controlFinder interface {
+	LookupControl(
+		cancel <-chan struct{}, h *fuse.InHeader, key, name string, out *fuse.EntryOut,
+	) (_ fuse.Status, answered bool)
+	ServerOf(id uint64) fuse.RawFileSystem
 }
 
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if name == ".dc" && d.control != nil && d.of(h.NodeId) == d.data {
 		return d.synth.Enter(cancel, h, d.control(h.NodeId), out)
 	}
-	if data, ok := d.data.(trashFinder); ok && name == "trash" {
-		if st, answered := data.LookupTrash(cancel, h, d.synth.Key(h.NodeId), out); answered {
+	if data, ok := d.data.(controlFinder); ok && (name == "trash" || name == "snapshots") {
+		if st, answered := data.LookupControl(cancel, h, d.synth.Key(h.NodeId), name, out); answered {
 			return st
 		}
 	}

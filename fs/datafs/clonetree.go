@@ -37,7 +37,7 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	if err := f.keepOrder(bounded, nil); err != nil {
+	if err := f.publishDirty(bounded); err != nil {
 		return err
 	}
 	var room reservation

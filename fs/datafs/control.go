@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
@@ -25,6 +26,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 	children := []synth.Named{
 		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
 		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
+		{Name: snapshotsName, Node: synth.Static(key + "/" + snapshotsName)}, // to be listed; see LookupControl
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
 	}
 	if dir == file.Root {
@@ -37,6 +39,23 @@ func (f *FS) Control(node uint64) synth.Dir {
 	}
 	trash := trashLink{key + "/" + trashName, f, dir}
 	return controlDir{synth.Static(key, append(children, synth.Named{Name: trashName, Node: trash})...), trash}
+}
+
+// LookupControl answers a lookup in the synthetic directory with a key, if that is a .dc and the name leads back here.
+func (f *FS) LookupControl(
+	cancel <-chan struct{}, h *fuse.InHeader, key, name string, out *fuse.EntryOut,
+) (_ fuse.Status, answered bool) {
+	var dir file.Ino
+	if _, err := fmt.Sscanf(key, controlKey+"\n", &dir); err != nil {
+		return fuse.OK, false
+	}
+	switch name {
+	case trashName:
+		return f.lookupTrash(cancel, h, dir, out)
+	case snapshotsName:
+		return f.snapshots.lookupTop(cancel, h, dir, out), true
+	}
+	return fuse.OK, false
 }
 
 // caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
@@ -79,6 +98,8 @@ func actions() []action {
 	return []action{
 		{"clone", "SRC NAME", (*FS).cloneTree},
 		{"remove-tree", "NAME", (*FS).removeTree},
+		{"snapshot", "NAME", (*FS).takeSnapshot},
+		{"drop-snapshot", "NAME", (*FS).dropSnapshot},
 	}
 }
 
@@ -100,10 +121,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 }
 
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
-	if len(args) != 1 { // "my files" must not remove "my"
-		return dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
-	}
-	name, err := unescapeName(args[0])
+	name, err := oneName(args)
 	if err != nil {
 		return err
 	}
@@ -116,6 +134,14 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
 	f.lostName(gone)
 	return err
+}
+
+// oneName decodes the only argument of a command.
+func oneName(args []string) (string, error) {
+	if len(args) != 1 { // "my files" must not remove "my"
+		return "", dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
+	}
+	return unescapeName(args[0])
 }
 
 func unescapeName(word string) (string, error) {

@@ -56,6 +56,8 @@ type FS struct {
 	keeps  atomic.Bool // its kernel is made promises
 	kernel *kernelCache
 
+	snapshots *snapshotFS
+
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
 

@@ -2,7 +2,6 @@ package datafs
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -15,15 +14,10 @@ import (
 
 const trashName = "trash"
 
-// LookupTrash answers the lookup of "trash" in the synthetic directory with a key, if that is the .dc of a directory
-// that has a trash. The answer is an ordinary directory of this filesystem.
-func (f *FS) LookupTrash(
-	cancel <-chan struct{}, h *fuse.InHeader, key string, out *fuse.EntryOut,
+// lookupTrash answers the lookup of .dc/trash in a directory that has a trash, which is an ordinary directory.
+func (f *FS) lookupTrash(
+	cancel <-chan struct{}, h *fuse.InHeader, dir file.Ino, out *fuse.EntryOut,
 ) (_ fuse.Status, answered bool) {
-	var dir file.Ino
-	if _, err := fmt.Sscanf(key, controlKey+"\n", &dir); err != nil {
-		return fuse.OK, false
-	}
 	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
 	if err == nil {
@@ -58,7 +52,7 @@ func (l trashLink) Attr(ctx context.Context) (synth.Attr, error) {
 		switch up++; {
 		case err != nil:
 			return synth.Attr{}, err
-		case a.Ino == l.dir && a.Trash != 0: // for the listing; lookups end at LookupTrash
+		case a.Ino == l.dir && a.Trash != 0: // for the listing; lookups end at lookupTrash
 			return synth.Attr{IsDir: true}, nil
 		case a.Settings.Trash > 0:
 			return synth.Attr{Mode: 0o777, Target: strings.Repeat("../", up) + file.TrashName}, nil

@@ -78,6 +78,10 @@ func (f *FS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (ui
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}
+	return fitNames(dst, names)
+}
+
+func fitNames(dst []byte, names []string) (uint32, fuse.Status) {
 	var list []byte
 	for _, n := range names {
 		list = append(append(list, n...), 0)

@@ -53,14 +53,18 @@ type location struct {
 }
 
 // climb goes from a name of the inode up to the root.
-func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, err error) {
+func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _ error) {
 	names := []string{link.Name}
 	loneFile := c.access.Ino == c.snapshotRoot && c.inode.Mode&file.TypeMask != file.Dir // the source of a clone
 	if c.access.Snapshot != 0 && !loneFile {
-		if names, err = c.climbSnapshot(ctx, link, &at); err != nil {
+		switch inside, err := c.climbSnapshot(ctx, link, &at); {
+		case errors.Is(err, errDetached): // it gives no access, but a rule may still deny the file under that name
+			at.closed = c.notInSnapshot()
+		case err != nil:
 			return at, err
+		default:
+			names, link.Dir = inside, c.snapshotRoot
 		}
-		link.Dir = c.snapshotRoot
 	} else if c.access.Ino == file.Root {
 		return location{path: treeName}, nil
 	}

@@ -18,8 +18,9 @@ import (
 	"missingos/storage/machine/data"
 )
 
-// seqSlack is how many inode numbers the commands that are in flight when a hold begins may still take.
-const seqSlack = 1 << 24
+// seqSlack is how many inode numbers the commands that are in flight when a hold begins may still take. A new
+// delegation takes the most. Each snapshot skips so many, and starts again if they were too few.
+const seqSlack = 2 * file.MaxDelegated
 
 // snapshotPeers is what snapshots need of [Groups]. client.Data is one.
 type snapshotPeers interface {
@@ -70,7 +71,11 @@ func (s *Service) DropSnapshot(ctx context.Context, q *dcpb.DataSnapshotRequest)
 	if _, err := c.propose(ctx, rpc.RequestID(q.Header), drop); err != nil {
 		return nil, err
 	}
-	return &dcpb.DataSnapshotReply{}, c.inTurn(ctx, func() error { return nil })
+	if err := c.inTurn(ctx, func() error { return nil }); err != nil {
+		return nil, dc.Errorf(dc.Unavailable, "drop-snapshot", string(q.Name),
+			"it is dropped, but not all data groups know that yet: %v", err)
+	}
+	return &dcpb.DataSnapshotReply{}, nil
 }
 
 // checkSnapshot requires the right to read and write all of the tree.

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -23,13 +24,15 @@ const (
 	maxPlacedDirs  = 1 << 18 // of which a collector remembers whether they are in a snapshot
 )
 
+const firstSnapshot file.SnapshotID = 1
+
 // unreviewed is the inodes that may have versions which no snapshot shows.
 type unreviewed struct {
 	kick chan struct{}
 
-	mu   sync.Mutex
-	all  bool
-	kept map[data.Kept]bool
+	mu    sync.Mutex
+	since file.SnapshotID // unless 0, all that have changed since this snapshot
+	kept  map[data.Kept]bool
 }
 
 // hearSnapshots wakes the catalog and the collector.
@@ -39,23 +42,21 @@ func (t *term) hearSnapshots(events []any) {
 		case data.CatalogChanged:
 			wake(t.catalog.kick)
 		case data.Kept:
-			t.unreviewed.add(false, e)
-		case data.SnapshotDropped, data.Arrived:
-			t.unreviewed.add(true)
-		case storage.Restored:
+			t.unreviewed.add(e)
+		case data.SnapshotDropped:
+			t.unreviewed.addSince(e.ID)
+		case data.Arrived, storage.Restored:
 			wake(t.catalog.kick)
-			t.unreviewed.add(true)
+			t.unreviewed.addSince(firstSnapshot)
 		}
 	}
 }
 
-func (u *unreviewed) add(all bool, kept ...data.Kept) {
+func (u *unreviewed) add(kept ...data.Kept) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	defer wake(u.kick)
-	if u.all = u.all || all || len(u.kept) >= maxUnreviewed; u.all {
-		u.kept = nil
-		return
+	if len(u.kept) >= maxUnreviewed {
+		u.since, u.kept = firstSnapshot, nil
 	}
 	if u.kept == nil {
 		u.kept = map[data.Kept]bool{}
@@ -63,13 +64,21 @@ func (u *unreviewed) add(all bool, kept ...data.Kept) {
 	for _, k := range kept {
 		u.kept[k] = true
 	}
+	wake(u.kick)
 }
 
-func (u *unreviewed) take() (all bool, kept map[data.Kept]bool) {
+func (u *unreviewed) addSince(id file.SnapshotID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all, kept, u.all, u.kept = u.all, u.kept, false, nil
-	return all, kept
+	u.since = min(cmp.Or(u.since, id), id)
+	wake(u.kick)
+}
+
+func (u *unreviewed) take() (since file.SnapshotID, kept map[data.Kept]bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	since, kept, u.since, u.kept = u.since, u.kept, 0, nil
+	return since, kept
 }
 
 // A collector deletes the versions that no snapshot shows (docs/design/snapshots.md#giving-space-back).
@@ -87,16 +96,16 @@ type snapshotDir struct {
 
 // tendVersions collects until ctx ends. It begins with whatever earlier leaders have left.
 func (s *Service) tendVersions(ctx context.Context, r replica.Replica, u *unreviewed) {
-	for u.add(true); ; {
+	for u.addSince(firstSnapshot); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-u.kick:
 		}
 		c := &collector{s: s, r: r, later: u, inside: map[snapshotDir]bool{}}
-		all, kept := u.take()
-		if all {
-			c.reviewAll(ctx)
+		since, kept := u.take()
+		if since != 0 {
+			c.reviewSince(ctx, since)
 		}
 		for batch := range slices.Chunk(slices.Collect(maps.Keys(kept)), reviewInodes) {
 			c.reviewPaced(ctx, batch)
@@ -105,22 +114,25 @@ func (s *Service) tendVersions(ctx context.Context, r replica.Replica, u *unrevi
 	}
 }
 
-func (c *collector) reviewAll(ctx context.Context) {
-	for from := file.Ino(0); ctx.Err() == nil; {
+func (c *collector) reviewSince(ctx context.Context, id file.SnapshotID) {
+	for page := []file.Ino{0}; len(page) > 0 && ctx.Err() == nil; {
 		var batch []data.Kept
 		err := c.r.Local(func(rd storage.Reader) error {
-			for _, ino := range data.Versioned(rd, from, reviewInodes) {
-				from, batch = ino, append(batch, data.Kept{Ino: ino})
+			page = data.Versioned(rd, page[len(page)-1], reviewInodes)
+			for _, ino := range page {
+				if data.ChangedSince(rd, ino, id) {
+					batch = append(batch, data.Kept{Ino: ino})
+				}
 			}
 			return nil
 		})
 		if err != nil {
-			c.later.add(true)
-		}
-		if len(batch) == 0 {
+			c.later.addSince(id)
 			return
 		}
-		c.reviewPaced(ctx, batch)
+		if len(batch) > 0 {
+			c.reviewPaced(ctx, batch)
+		}
 	}
 }
 
@@ -128,7 +140,7 @@ func (c *collector) reviewAll(ctx context.Context) {
 func (c *collector) reviewPaced(ctx context.Context, batch []data.Kept) {
 	began := time.Now()
 	if err := c.review(ctx, batch); err != nil {
-		if c.later.add(false, batch...); !errors.Is(err, dc.Stale) { // a group has a newer or older list
+		if c.later.add(batch...); !errors.Is(err, dc.Stale) { // a group has a newer or older list
 			c.s.report(ctx, c.r, "versions", err)
 		}
 	}
@@ -187,7 +199,7 @@ func (c *collector) place(ctx context.Context, k data.Kept, list *command.DataSn
 		return nil, err
 	}
 	if !share.Free(k.Ino) {
-		c.later.add(false, k)
+		c.later.add(k)
 		return nil, nil
 	}
 	review := &data.Review{Ino: k.Ino, List: list}

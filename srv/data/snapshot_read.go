@@ -182,7 +182,7 @@ func (c *accessCheck) permitInSnapshot(ctx context.Context) (string, error) {
 		}
 		c.snapshotRoot = then.Root()
 		if err = c.load(then); err == nil && c.inode.Nlink == 0 {
-			return dc.Errorf(dc.Stale, "", c.access.Ino.String(), "the file is not in the snapshot")
+			return c.notInSnapshot()
 		}
 		return err
 	})
@@ -194,6 +194,10 @@ func (c *accessCheck) permitInSnapshot(ctx context.Context) (string, error) {
 	}
 	c.final = true
 	return c.judge(ctx)
+}
+
+func (c *accessCheck) notInSnapshot() error {
+	return dc.Errorf(dc.Stale, "", c.access.Ino.String(), "the file is not in the snapshot")
 }
 
 // climbSnapshot goes from a name up to the snapshot's root, and gives the names on the way. The climb goes on with the

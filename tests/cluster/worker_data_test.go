@@ -29,6 +29,8 @@ func init() {
 			"Data/SetAttr", "Data/SetXattr", "Data/RemoveXattr", "Data/Commit", "Data/Append", "Data/Clone",
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
 			"Data/Configure", "Data/Changes",
+			"Data/TakeSnapshot", "Data/DropSnapshot", "Data/Snapshots", "Data/ReadSnapshot",
+			"Data/Configure",
 			"Data/CloneTree",
 		},
 		whileBusy: {
@@ -40,6 +42,7 @@ func init() {
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
+			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/SnapshotStep",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},
@@ -52,6 +55,7 @@ func init() {
 		f := newWorkerFiles(t, w)
 		f.reads()
 		f.clones()
+		f.snapshots()
 		f.changes()
 		f.jobsDir()
 		f.blockReads()
@@ -219,6 +223,23 @@ func (f *workerFiles) reads() {
 	f.as(f.w.daemon, "the daemon", "Data/Space", &dcpb.DataSpaceRequest{}, succeeds)
 	f.as(f.w.daemon, "the daemon", "Data/Report", &dcpb.DataReportRequest{Session: 7}, succeeds)
 	f.as(f.w.daemon, "the daemon", "Data/Leases", &dcpb.DataLeasesRequest{Session: 7}, succeeds)
+}
+
+func (f *workerFiles) snapshots() {
+	for _, method := range []string{"Data/TakeSnapshot", "Data/Snapshots", "Data/DropSnapshot"} {
+		f.alice("her directory", method, &dcpb.DataSnapshotRequest{Ino: f.alices, Name: []byte("s")}, succeeds)
+		f.alice("a private directory", method, &dcpb.DataSnapshotRequest{Ino: f.bobs, Name: []byte("s")}, refused)
+		f.alice("a hidden snapshot", method, &dcpb.DataSnapshotRequest{Ino: f.alices, Name: []byte("/s")}, refused)
+	}
+	ctx := f.w.on(f.t, f.w.daemon)
+	s, err := f.d.TakeSnapshot(ctx, file.Snapshot{Root: file.Root, Name: "all"})
+	f.must(err)
+	for ino, want := range map[uint64]rpcOutcome{f.public: succeeds, f.private: refused, f.hidden: refused} {
+		f.alice("in a snapshot", "Data/ReadSnapshot", &dcpb.DataReadSnapshotRequest{
+			Snapshot: uint64(s.ID), Ino: ino, Op: dcpb.DataReadSnapshotRequest_OP_CONTENT,
+		}, want)
+	}
+	f.must(f.d.DropSnapshot(ctx, s.Root, s.Name))
 }
 
 func (f *workerFiles) changes() {

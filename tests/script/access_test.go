@@ -221,7 +221,7 @@ var controlDirs = []string{
 }
 
 // userContent are the directories in those that show users' files, which have modes of their own.
-var userContent = []string{"at", "stale", "where", "files", "trash"}
+var userContent = []string{"at", "stale", "where", "files", "trash", "snapshots"}
 
 const ownerUID, otherUID = 54321, 54322
 

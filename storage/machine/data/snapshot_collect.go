@@ -23,6 +23,18 @@ func Versioned(rd storage.Reader, from file.Ino, limit int) (all []file.Ino) {
 	return all
 }
 
+// ChangedSince tells whether an inode has a version that a snapshot could show.
+func ChangedSince(rd storage.Reader, ino file.Ino, id file.SnapshotID) bool {
+	span := prefix(inoKey(kindVersion, ino, 0))
+	span.KeysOnly = true
+	for k := range rd.Scan(span) {
+		if loadVersion(k, nil).tag >= uint64(id) {
+			return true
+		}
+	}
+	return false
+}
+
 // ParentsAt gives, for each of some snapshots that are sorted by id, the directories in which an inode had a name.
 func ParentsAt(rd storage.Reader, ino file.Ino, snapshots []*command.DataSnapshot) [][]file.Ino {
 	parents := make([][]file.Ino, len(snapshots))

@@ -11,8 +11,8 @@ import (
 	"missingos/storage/command"
 )
 
-// SnapshotDropped is emitted when a snapshot has left the group's list, so that any version may be unneeded.
-type SnapshotDropped struct{}
+// SnapshotDropped is emitted when a snapshot has left the group's list, so that versions since may be unneeded.
+type SnapshotDropped struct{ ID file.SnapshotID }
 
 func listHeadKey() []byte        { return key(kindListed, 0) }
 func listedKey(id uint64) []byte { return binary.BigEndian.AppendUint64(key(kindListed, 8), id) }
@@ -95,7 +95,7 @@ func (o *operation) putSnapshotList(list *command.DataSnapshotList) {
 	for _, s := range old {
 		if _, stays := findSnapshot(list.All, s.Id); !stays {
 			o.tx.Delete(listedKey(s.Id))
-			o.tx.Emit(SnapshotDropped{})
+			o.tx.Emit(SnapshotDropped{file.SnapshotID(s.Id)})
 		}
 	}
 	head := &command.DataSnapshotList{Revision: list.Revision}
@@ -118,8 +118,8 @@ func (o *operation) pin(c *command.DataPin) (*command.DataResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	if dir.Parent == noParent {
-		return nil, dc.Errorf(dc.NotFound, "snapshot", inoOf(dir).String(), "the directory is being removed")
+	if c.Pinned && IsTrash(dir) {
+		return nil, dc.Errorf(dc.Invalid, "snapshot", file.TrashName, "a trash cannot have snapshots")
 	}
 	if c.Revision > dir.SnapshotsRevision {
 		dir.Snapshots, dir.SnapshotsRevision = c.Pinned, c.Revision

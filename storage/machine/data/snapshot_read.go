@@ -113,7 +113,7 @@ func (r *SnapshotReader) Ancestors(dir file.Ino, most int) (all []*command.DataI
 			break
 		}
 		in, ok := loadInode(r, dir)
-		if !ok || in.Nlink == 0 {
+		if !ok || in.Nlink == 0 || IsTrash(in) && dir != r.Root() {
 			break
 		}
 		if all = append(all, in); dir == r.Root() {

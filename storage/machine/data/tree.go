@@ -140,13 +140,13 @@ func (p *pruner) walk() *command.DataResult {
 			p.leave()
 		case p.part && (p.row.Refused || empty(p.tx, p.top)):
 			return &command.DataResult{}
-		case empty(p.tx, p.top):
+		case empty(p.tx, p.top) && !p.dir.Snapshots:
 			p.changes.ended(p.dir)
 			p.dir.Nlink = 0
 			p.orphan(p.dir)
 			p.put(p.dir)
 			return &command.DataResult{}
-		case p.row.Refused:
+		case p.row.Refused || p.dir.Snapshots:
 			p.putBack()
 			return answer(p.dir)
 		default: // names were made behind the walk, by processes that are in the tree
