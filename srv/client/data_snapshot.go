@@ -15,6 +15,7 @@ import (
 func (d *Data) TakeSnapshot(ctx context.Context, s file.Snapshot) (file.Snapshot, error) {
 	err := d.changeCatalog(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
 		q := &dcpb.DataSnapshotRequest{Header: h, Ino: uint64(s.Root), Name: []byte(s.Name), Scheduled: s.Scheduled}
+		q.ForUser = s.ForUser
 		out, err := c.TakeSnapshot(ctx, q)
 		if err == nil {
 			s = snapshotsOf(out)[0]

@@ -63,7 +63,7 @@ func (s *Service) CloneTree(ctx context.Context, q *dcpb.DataCloneTreeRequest) (
 	if q.Frozen == 0 {
 		return out, nil
 	}
-	temporary := file.Snapshot{Root: file.Ino(q.Frozen), Name: fmt.Sprintf(temporaryName, q.Step.Ino)}
+	temporary := file.Snapshot{Root: file.Ino(q.Frozen), Name: fmt.Sprintf(temporaryName, q.Step.Ino), ForUser: who.Uid}
 	switch q.Step.Step {
 	case command.DataCloneTree_STEP_HOLD:
 		temporary, err = s.takeTemporary(asSystem(ctx), temporary)

@@ -146,7 +146,11 @@ func (s *Service) takeTurn(ctx context.Context, r replica.Replica, plan schedule
 			return err
 		})
 	}
-	for _, old := range all[:max(len(all)-plan.keep, 0)] { // also after an error, which may be for lack of room
+	keep := plan.keep
+	if errors.Is(err, dc.NoSpace) { // the oldest makes room for the next attempt
+		keep = max(keep-1, 1)
+	}
+	for _, old := range all[:max(len(all)-keep, 0)] {
 		failure := ifCurrent(func() error { return s.snapshots().DropSnapshot(ctx, plan.dir, old.Name) })
 		if failure != nil && !errors.Is(failure, dc.NotFound) {
 			return failure

@@ -113,6 +113,7 @@ func (s *Service) admitOwner(
 		if who.Uid != 0 || q.Ino == 0 {
 			return nil, nil, err
 		}
+		record.Owner = q.ForUser
 		return c, record, nil
 	}
 	dir, err := c.peers.Stat(dc.WithPrincipal(ctx, dc.System(0)), file.Ino(q.Ino), 0)

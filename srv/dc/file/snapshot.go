@@ -19,8 +19,9 @@ type Snapshot struct {
 	ID        SnapshotID
 	Root      Ino
 	Name      string
-	Created   int64 // Unix nanoseconds
-	Scheduled bool  // a schedule has taken it, and will drop it
+	Created   int64  // Unix nanoseconds
+	Scheduled bool   // a schedule has taken it, and will drop it
+	ForUser   uint32 // when a hidden one is taken: the user towards whose limit it counts
 }
 
 // HiddenSnapshot tells the names of snapshots that daemons take for their own use. Their root may be any inode, does
