@@ -64,7 +64,7 @@ func (c *care) withoutSurplus(h held, keep []dc.NodeID) []dc.NodeID {
 // block first. That makes it read and sync its copy, and replace a damaged one while there are others.
 func (c *care) shrink(t task, h held, nodes []dc.NodeID) task {
 	t.class, t.now = classSurplus, nodes
-	if h.Layout.Replicas() >= file.Replicas {
+	if !h.Layout.Reduced() {
 		return t
 	}
 	for _, n := range nodes {

@@ -28,6 +28,9 @@ func NewLayout(replicas int, uncompressed bool) (l Layout) {
 // Replicas is how many nodes hold a block, if there are as many.
 func (l Layout) Replicas() int { return cmp.Or(int(l&layoutReplicas), Replicas) }
 
+// Reduced tells that a block has fewer copies than the default.
+func (l Layout) Reduced() bool { return l.Replicas() < Replicas }
+
 // Uncompressed tells that stores must not compress a block.
 func (l Layout) Uncompressed() bool { return l&layoutUncompressed != 0 }
 
