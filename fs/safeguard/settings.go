@@ -89,6 +89,6 @@ func Stat(g client.Safeguards, usedBytes uint64) []synth.Pair {
 		by = "administrator"
 	}
 	return []synth.Pair{
-		{Key: "quota-bytes", Value: g.QuotaBytes}, {Key: "quota-used", Value: usedBytes}, {Key: "quota-by", Value: by},
+		{Key: "quota_bytes", Value: g.QuotaBytes}, {Key: "quota_used", Value: usedBytes}, {Key: "quota_by", Value: by},
 	}
 }

@@ -59,6 +59,16 @@ func (t *Topics) SetSafeguards(ctx context.Context, d Descriptor, change Safegua
 	return wrap(err, "topic.ctl", d.Name)
 }
 
+// otherQuotas names the further topics of a publish that have a quota, for the leader to check.
+func (p *packing) otherQuotas() (all []*command.TopicQuota) {
+	for id, l := range p.others {
+		if l.set.Safeguards.GetQuotaBytes() > 0 {
+			all = append(all, &command.TopicQuota{Topic: id})
+		}
+	}
+	return all
+}
+
 // BytesByGroup tells a leader how much each group has of a table.
 func (k *KV) BytesByGroup(ctx context.Context, home dc.GroupID, table uint64) (map[dc.GroupID]uint64, error) {
 	said, _, err := k.census(ctx, Descriptor{ID: table, Group: home})

@@ -79,11 +79,15 @@ func (s *Service) elsewhereBytes(ctx context.Context, r replica.Replica, op prot
 	})
 }
 
-// mostGrowth is the most that a command can add to its table.
+// mostGrowth is the most that a command can add to its table, apart from an undo.
 func mostGrowth(op proto.Message) (bytes int) {
 	const numberBytes = len("-9223372036854775808")
 	switch c := op.(type) {
 	case *command.KVPut:
+		exists := c.MustExist || c.IfCreated != 0
+		if c.Undo || exists && len(c.Data) == 0 && c.Offset == 0 { // these must work without the other groups
+			return 0
+		}
 		return len(c.Key) + len(c.Data) + int(c.Offset)
 	case *command.KVMkdir:
 		return len(c.Key)

@@ -23,6 +23,8 @@ import (
 const (
 	// trashEvery is the time between two passes over the trash. A pass reads nothing unless the trash has changed.
 	trashEvery = time.Second
+	// evictEvery is how long deleted entries get to free their space before more are deleted for it.
+	evictEvery = 5 * time.Second
 	// trashAtOnce is how many entries are restored or deleted at a time.
 	trashAtOnce = 16
 )
@@ -140,17 +142,35 @@ func (s *Service) noteTrash(events []any) {
 func (s *Service) emptyTrash(ctx context.Context, t *term) {
 	var entries []*command.MetaDescriptor
 	var err error
-	for stale, evict := true, 1; ctx.Err() == nil; {
+	var evict eviction
+	for stale := true; ctx.Err() == nil; {
 		if stale {
 			entries, err = t.readTrash()
 		}
-		due, evicted := t.dueTrash(entries, evict)
-		evict = max(1, 2*evicted) // space comes back with a delay, so it begins with one
+		due, onFullDisks := t.dueTrash(entries)
+		due = append(due, onFullDisks[:evict.take(len(onFullDisks))]...)
 		if err = cmp.Or(err, s.finishTrash(ctx, t, due)); err != nil && ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot empty the trash of tables and topics; will retry", "err", err)
 		}
 		stale = s.awaitTrash(ctx, len(entries) == 0 && err == nil) || err != nil
 	}
+}
+
+// An eviction paces the deletions for space: one entry, and twice as many each time that this was not enough.
+type eviction struct {
+	last  time.Time
+	count int
+}
+
+// take returns how many of the candidates to delete now.
+func (e *eviction) take(candidates int) int {
+	if time.Since(e.last) < evictEvery {
+		return 0
+	}
+	if e.count = min(candidates, max(1, 2*e.count)); e.count > 0 {
+		e.last = time.Now()
+	}
+	return e.count
 }
 
 // awaitTrash waits for the next pass, and tells whether the trash has changed. An empty one needs no timer.
@@ -185,8 +205,8 @@ func (t *term) readTrash() (all []*command.MetaDescriptor, err error) {
 	return all, err
 }
 
-// dueTrash picks the entries that have left or expired, and up to evict others that are stored on a full disk.
-func (t *term) dueTrash(entries []*command.MetaDescriptor, evict int) (due []*command.MetaDescriptor, evicted int) {
+// dueTrash picks the entries that have left or expired, and the others that are stored on a full disk.
+func (t *term) dueTrash(entries []*command.MetaDescriptor) (due, onFullDisks []*command.MetaDescriptor) {
 	now := t.replica.Clock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,11 +214,11 @@ func (t *term) dueTrash(entries []*command.MetaDescriptor, evict int) (due []*co
 	for _, d := range entries {
 		if d.Trash.Entry == "" || d.Trash.ExpiresMs <= now {
 			due = append(due, d)
-		} else if evicted < evict && slices.ContainsFunc(d.Trash.Groups, full) {
-			due, evicted = append(due, d), evicted+1
+		} else if slices.ContainsFunc(d.Trash.Groups, full) {
+			onFullDisks = append(onFullDisks, d)
 		}
 	}
-	return due, evicted
+	return due, onFullDisks
 }
 
 func (s *Service) finishTrash(ctx context.Context, t *term, due []*command.MetaDescriptor) error {

@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/sharedquota"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -43,13 +44,19 @@ func groupsOf(set *command.TopicSettings, known dc.GroupID) []uint64 {
 	return slices.Compact(slices.Sorted(slices.Values(set.Groups)))
 }
 
-// sharedQuotas finds out what the machine cannot know about the quotas of a publish.
-func (t *term) sharedQuotas(ctx context.Context, parts []*command.TopicPart) (all []*command.TopicQuota, _ error) {
+// sharedQuotas finds out what the machine cannot know about the quotas of a publish. A member's request lists the
+// further topics that have one, so that the others cost no call.
+func (t *term) sharedQuotas(ctx context.Context, c *command.TopicCommand) (all []*command.TopicQuota, _ error) {
+	parts := c.GetPublish().GetParts()
 	peers, ok := t.cfg.Post.(Safekeeper)
 	if !ok || len(parts) > dc.MaxTopicParts { // the machine refuses so many
 		return nil, nil
 	}
 	for _, g := range topic.Growths(parts, nil) {
+		listed := slices.ContainsFunc(c.Quotas, func(q *command.TopicQuota) bool { return q.Topic == g.Topic })
+		if g.Topic != c.Topic && !listed && !guard.FromWorker(ctx) {
+			continue
+		}
 		q, err := t.sharedQuota(ctx, peers, g)
 		if err != nil && !errors.Is(err, dc.NotFound) { // only the machine knows whether an earlier attempt was in time
 			return nil, err

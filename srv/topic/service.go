@@ -137,7 +137,7 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
 		if err = t.checkRoom(op.Publish.Parts); err == nil {
-			c.Quotas, err = t.sharedQuotas(ctx, op.Publish.Parts)
+			c.Quotas, err = t.sharedQuotas(ctx, r.Command)
 		}
 	case *command.TopicCommand_Safeguards:
 		c.Op, err = s.safeguardsBy(ctx, rpc.Principal(r.Header), c.Topic, op.Safeguards)

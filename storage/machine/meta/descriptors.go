@@ -93,6 +93,9 @@ func removeDescriptor(tx storage.Tx, op *command.MetaRemoveDescriptor) (*command
 	if !ok {
 		return &command.MetaResult{}, nil
 	}
+	if d.Trash.GetEntry() != "" { // its groups would keep it for ever
+		return &command.MetaResult{}, nil
+	}
 	if !d.Dropping {
 		tx.Delete(nameKey(d.Kind, d.Name))
 	}

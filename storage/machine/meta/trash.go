@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/tuple"
@@ -82,6 +83,11 @@ func unusedName(r storage.Reader, kind, base, suffix string) string {
 	}
 }
 
+// datedEntry names an entry that is not the newest of its name, as the trash of files does.
+func datedEntry(r storage.Reader, d *command.MetaDescriptor) string {
+	return unusedName(r, trashOf(d.Kind), d.Name, file.DatedName("", time.UnixMilli(d.Trash.TrashedMs).UnixNano()))
+}
+
 func enterTrash(tx storage.Tx, op *command.MetaEnterTrash) *command.MetaResult {
 	d, ok := Descriptor(tx, op.Kind, op.Id)
 	switch {
@@ -97,10 +103,11 @@ func enterTrash(tx storage.Tx, op *command.MetaEnterTrash) *command.MetaResult {
 			return
 		}
 		d.Trash.Entry = d.Name
-		if older, taken := TrashEntry(tx, d.Kind, d.Name); taken {
-			stamp := time.UnixMilli(older.Trash.TrashedMs).UTC().Format("@20060102-150405.000000")
-			entry := unusedName(tx, trashOf(d.Kind), older.Name, stamp)
-			editDescriptor(tx, older, func() { older.Trash.Entry = entry })
+		if other, taken := TrashEntry(tx, d.Kind, d.Name); taken && other.Trash.TrashedMs > op.TrashedMs {
+			d.Trash.Entry = datedEntry(tx, d)
+		} else if taken {
+			entry := datedEntry(tx, other)
+			editDescriptor(tx, other, func() { other.Trash.Entry = entry })
 		}
 	})
 }
