@@ -100,10 +100,20 @@ func (e *early) claim(ctx context.Context) bool {
 	return true
 }
 
-// withLayout has blocks written in the file's layout, as last heard. If that is outdated, the leader corrects their
-// number of copies after the commit.
+// layoutTimeout is how long a writer waits to hear that fewer copies than the default are still enough.
+const layoutTimeout = time.Second
+
+// withLayout has blocks written in the file's layout. If that is outdated, the leader corrects their number of copies
+// after the commit. That is too late for a file that has just left a tree with fewer copies, so then it asks.
 func (n *inode) withLayout(ctx context.Context) context.Context {
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	return file.WithLayout(ctx, n.last.Layout)
+	layout := n.last.Layout
+	n.mu.Unlock()
+	if layout.Reduced() {
+		asking, cancel := context.WithTimeout(ctx, layoutTimeout)
+		defer cancel()
+		a, _ := n.fs.cfg.Service.Stat(asking, n.ino, 0) // without an answer it is the default
+		layout = a.Layout
+	}
+	return file.WithLayout(ctx, layout)
 }

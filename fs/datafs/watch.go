@@ -82,7 +82,10 @@ func copyChanges(ctx context.Context, w file.Watch, emit func([]byte) error) err
 		}
 		for _, c := range changes {
 			line.Reset()
-			if err := cmp.Or(encoder.Encode(changeLineOf(c)), emit(line.Bytes())); err != nil {
+			if err := encoder.Encode(changeLineOf(c)); err != nil {
+				return err
+			}
+			if err := emit(line.Bytes()); err != nil {
 				return err
 			}
 		}

@@ -164,6 +164,8 @@ func (w *treeWatch) ask(f *changeFeed, wait bool) {
 		})
 		if a.err != nil && ctx.Err() != nil {
 			a.err = dc.Unavailable
+		} else if a.err != nil && retriable(a.err) {
+			_ = sleep(ctx, maxBackoff) // the next request follows at once
 		}
 		select {
 		case w.answers <- a:
