@@ -142,6 +142,7 @@ var sections = []section{
 	{"txn", pipelinedTxns},
 	{"jobs", jobs},
 	{"files", files},
+	{"s3", objects},
 	{"topics", topics},
 	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
