@@ -3,7 +3,6 @@ package datafs
 import (
 	"fmt"
 	"strconv"
-	"time"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -31,15 +30,6 @@ func parseCount(word string, most int64) (int64, error) {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a number from 1 to %d", word, most)
 	}
 	return n, nil
-}
-
-func parseAge(word string) (time.Duration, error) {
-	d, err := synth.Duration(word, file.MaxSettingAge)
-	if err != nil || d == 0 {
-		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %s, such as 7d, 12h or 90s",
-			word, synth.DurationText(file.MaxSettingAge))
-	}
-	return d, nil
 }
 
 func parseWriteback(args []string) (s file.Settings, err error) {
@@ -77,7 +67,7 @@ func parseTrash(args []string) (s file.Settings, err error) {
 	case args[0] == "off":
 		s.Trash = file.None
 	default:
-		s.Trash, err = parseAge(args[0])
+		s.Trash, err = synth.Age(args[0], file.MaxSettingAge)
 	}
 	return s, err
 }
@@ -131,7 +121,7 @@ func parseSchedule(args []string) (file.Settings, error) {
 	if len(args) != 3 || args[1] != "keep" {
 		return file.Settings{}, expected("an interval and how many snapshots to keep, such as 1h keep 24")
 	}
-	every, err := parseAge(args[0])
+	every, err := synth.Age(args[0], file.MaxSettingAge)
 	if err != nil {
 		return file.Settings{}, err
 	}

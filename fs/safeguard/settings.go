@@ -58,12 +58,8 @@ func parseQuota(words string) (c client.SafeguardChange, err error) {
 }
 
 func parseTrash(word string) (c client.SafeguardChange, err error) {
-	if c.Trash = new(time.Duration); word == "off" {
-		return c, nil
-	}
-	if *c.Trash, err = synth.Duration(word, file.MaxSettingAge); *c.Trash == 0 {
-		err = dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %s, such as 7d, 12h or 90s",
-			word, synth.DurationText(file.MaxSettingAge))
+	if c.Trash = new(time.Duration); word != "off" {
+		*c.Trash, err = synth.Age(word, file.MaxSettingAge)
 	}
 	return c, err
 }

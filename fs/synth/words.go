@@ -27,6 +27,16 @@ func Duration(word string, max time.Duration) (time.Duration, error) {
 	return d, nil
 }
 
+// Age is [Duration] without unlimited.
+func Age(word string, max time.Duration) (time.Duration, error) {
+	d, err := Duration(word, max)
+	if err != nil || d == 0 {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %s, such as 7d, 12h or 90s",
+			word, DurationText(max))
+	}
+	return d, nil
+}
+
 // Size reads 4096, 64K, 500M, 10G, 2T or unlimited, which is 0.
 func Size(word string) (uint64, error) {
 	if word == "unlimited" {
