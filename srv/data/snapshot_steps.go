@@ -86,8 +86,8 @@ func (s *Service) recallLive(ctx context.Context, r replica.Replica, t *term) er
 				case silent > file.DelegationTTL:
 					return nil
 				case wait.pause(ctx, "") != nil:
-					return dc.Errorf(dc.Unavailable, "snapshot", "", "waiting for node %s to write back its changes: %w",
-						dc.NodeID(d.Node), ctx.Err())
+					return dc.Errorf(dc.Unavailable, "snapshot", "",
+						"waiting for node %s to write back its changes: %w", dc.NodeID(d.Node), ctx.Err())
 				}
 			}
 		})
@@ -153,7 +153,8 @@ func proposeList(ctx context.Context, r replica.Replica, encoded []byte) error {
 	return err
 }
 
-// awaitHold must come between receiving and proposing any change that a snapshot could show. It blocks for holdAtMost.
+// awaitHold must come between receiving and proposing any change that a snapshot could show.
+// It blocks for no longer than holdAtMost.
 func (s *Service) awaitHold(r replica.Replica) {
 	if t := s.leaders.Of(r.Group()); t != nil {
 		if h := t.hold.Load(); h != nil {

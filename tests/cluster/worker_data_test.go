@@ -30,7 +30,6 @@ func init() {
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
 			"Data/Configure", "Data/Changes",
 			"Data/TakeSnapshot", "Data/DropSnapshot", "Data/Snapshots", "Data/ReadSnapshot",
-			"Data/Configure",
 			"Data/CloneTree",
 		},
 		whileBusy: {
@@ -42,7 +41,7 @@ func init() {
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
-			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/SnapshotStep",
+			"Data/SnapshotStep",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},

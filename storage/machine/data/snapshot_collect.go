@@ -162,8 +162,8 @@ func (c *checker) countKept(counted map[file.BlockID]uint32, part, parts int) {
 		}
 		counted[id]++
 		if row, _ := loadBlock(c.rd, e.block); e.blockOff+e.len > int64(row.GetSize()) {
-			c.find("extents", ino.String(), "in a snapshot, the extent at %d lies in block %s, which is unknown or shorter",
-				e.off, id)
+			c.find("extents", ino.String(),
+				"in a snapshot, the extent at %d lies in block %s, which is unknown or shorter", e.off, id)
 		}
 	}
 }

@@ -83,7 +83,8 @@ func (o *operation) snapshotList(c *command.DataSnapshotList) (*command.DataResu
 	if revision, _ := listHead(o.tx); revision >= c.Revision {
 		return &command.DataResult{}, nil
 	}
-	if i, begins := findSnapshot(c.All, c.Revision); begins && c.All[i].LastSeq != 0 && c.All[i].LastSeq < o.space().Seq {
+	i, begins := findSnapshot(c.All, c.Revision)
+	if begins && c.All[i].LastSeq != 0 && c.All[i].LastSeq < o.space().Seq {
 		return nil, dc.Errorf(dc.Conflict, "snapshot", "", "too many files were created while it began")
 	}
 	o.putSnapshotList(c)
