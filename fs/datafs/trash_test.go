@@ -39,6 +39,8 @@ var trashScripts = []struct{ name, script string }{
 	{"deleting for good", `project p; echo trash 1h > p/.dc/ctl; rm -r p; rm -r $B/.dc/trash/*
 		fails touch .dc/trash/f; mkdir off; echo trash off > off/.dc/ctl; touch off/f; rm off/f
 		is "$(ls -A .dc/trash)" ""; fails ls off/.dc/trash; ls -l off/.dc`},
+	{"quotas", `mkdir d; echo quota files 1 > d/.dc/ctl; echo quota files 2 > .dc/ctl; touch d/f; rm -r d; touch new
+		fails mv .dc/trash/d .; rm new; mv .dc/trash/d .; fails touch new; grep -x 'quota files 1' $B/d/.dc/ctl`},
 	{"an open file", `exec 3> f; rm f; echo late >&3; exec 3>&-; is "$(cat $B/.dc/trash/f)" late`},
 	{"privacy", `[ $UID = 0 ] || exit 0; mkdir -p d/in; echo 1 | tee d/in/{early,late} own; chmod 600 own
 		perl -e 'unlink "d/in/early", "own"; chmod 0700, "d"; unlink "d/in/late"'; cd $B

@@ -118,8 +118,10 @@ func (o *operation) expire(c *command.DataExpire) (*command.DataResult, error) {
 		return res, nil
 	}
 	if e, ok := loadDentry(o.tx, inoOf(trash), c.Name); ok && e.Ino == c.Ino && e.Removed == c.Removed {
+		in, ok := loadInode(o.tx, file.Ino(e.Ino))
+		o.leaveQuotas(trash, c.Name, in)
 		o.tx.Delete(dentryKey(inoOf(trash), c.Name))
-		switch in, ok := loadInode(o.tx, file.Ino(e.Ino)); {
+		switch {
 		case !ok:
 		case in.Snapshots:
 			trash.Nlink--

@@ -265,10 +265,10 @@ func (d *discard) completeMirror(m, dir *command.DataInode) {
 		d.tx.Set(xattrKey(inoOf(m), name), row.Value)
 		m.XattrBytes += uint32(len(name) + 1)
 	}
-	m.Settings, m.Layout, m.Ctime = StoredSettings(file.Settings{}.Inherit(SettingsOf(dir))), dir.Layout, d.now
-	if m.Settings.GetReplicas() > 0 {
-		m.Settings.ReplicasUid = dir.Settings.GetReplicasUid()
-	}
+	quotas, unscheduled := QuotasOf(m), &command.DataSettings{SnapshotEveryNs: file.None, SnapshotKeep: file.None}
+	m.Settings, m.Layout, m.Ctime = changedSettings(dir.Settings, unscheduled), dir.Layout, d.now
+	m.QuotaBytesLocked, m.QuotaFilesLocked = dir.QuotaBytesLocked, dir.QuotaFilesLocked
+	d.configureQuota(m, nil, quotas)
 	if own := loadTrash(d.tx, dir.Ino, dir.Trash); own != nil {
 		own.Parent, m.Trash = m.Ino, own.Ino
 		d.put(own)
