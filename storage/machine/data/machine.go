@@ -195,7 +195,7 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 	case *command.DataCommand_Relocate:
 		return o.relocate(op.Relocate)
 	case *command.DataCommand_Relayout:
-		return o.relayout(op.Relayout)
+		return o.relayoutSeveral(op.Relayout)
 	case *command.DataCommand_Clone:
 		return o.clone(op.Clone)
 	case *command.DataCommand_CloneTree:

@@ -130,3 +130,31 @@ func (o *operation) configureQuota(dir *command.DataInode, change *command.DataS
 		o.recount(dir, was)
 	}
 }
+
+// One command goes on with further directories until it has dealt with so many, or has stored so many inodes.
+const recountDirs, recountInodes = 32, 256
+
+// relayoutSeveral takes the step of c, and then those of the next queued directories that need only new quotas and no
+// other group. With a command for each directory, a tree of small ones would take long to count.
+func (o *operation) relayoutSeveral(c *command.DataRelayout) (*command.DataResult, error) {
+	res, err := o.relayout(c)
+	for _, ino := range Relayouts(o.tx, file.Ino(c.Ino), recountDirs) {
+		if err == nil && len(o.touched) < recountInodes && o.recountsAlone(ino) {
+			_, err = o.relayout(&command.DataRelayout{Ino: uint64(ino)})
+		}
+	}
+	return res, err
+}
+
+func (o *operation) recountsAlone(dir file.Ino) bool {
+	if !o.share.Free(dir) {
+		return false
+	}
+	at := &command.DataRelayoutProgress{}
+	row, _ := o.tx.Get(relayoutKey(dir))
+	decode("relayout", row, at)
+	for _, next := range Entries(o.tx, dir, string(at.After)) {
+		return at.OnlyQuotas && o.share.Free(file.Ino(next.Ino))
+	}
+	return at.OnlyQuotas
+}

@@ -147,6 +147,7 @@ var sections = []section{
 	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
 	{"tables", tables},
+	{"data-quota", dataQuotas},
 	{"table-quota", tableQuotas},
 	{"floor", floor},
 	{"put", puts},
