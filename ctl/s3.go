@@ -222,6 +222,12 @@ func printS3Status(_ context.Context, c s3Call) error {
 	if len(t.rows) == 0 {
 		return errors.New("the S3 endpoint is not ready on any node; run `dcctl s3 start`, or see `dcctl job ps s3`")
 	}
+	var job struct{ Owner int }
+	if err := readStatus(c.path("jobs/"+s3Job+"/status"), &job); err != nil {
+		return err
+	} else if job.Owner != 0 {
+		return fmt.Errorf("the service s3 is a job of uid %d, and not the S3 endpoint", job.Owner)
+	}
 	return t.print(c.Stdout, c.JSON)
 }
 

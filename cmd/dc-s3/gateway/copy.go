@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-var errSourceChanged = errors.New("the source was changed through the mount while it was copied")
+var errSourceChanged = errors.New("the file was changed through the mount while it was read")
 
 func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (s3response.CopyObjectOutput, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.CopyObjectOutput, _ error) {

@@ -92,6 +92,9 @@ func (r *request) unlink(dir file, name string, when condition) error {
 		return err
 	}
 	defer l.release()
+	if err := fence(dir, name); err != nil {
+		return err
+	}
 	if st, err := dir.stat(name); err != nil || !isRegular(st) {
 		return err
 	}

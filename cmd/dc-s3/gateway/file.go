@@ -65,6 +65,9 @@ func (f file) open(path string, flags int) (file, error) {
 		how.Mode = 0o666
 	}
 	fd, err := unix.Openat2(f.fd(), cmp.Or(path, "."), &how)
+	for attempt := 1; err == unix.ESTALE && attempt < maxAttempts; attempt++ { // another node has replaced it
+		fd, err = unix.Openat2(f.fd(), cmp.Or(path, "."), &how)
+	}
 	if err != nil {
 		return file{}, &os.PathError{Op: "open", Path: path, Err: err}
 	}

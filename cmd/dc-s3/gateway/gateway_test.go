@@ -131,6 +131,26 @@ func TestConditionalWritesHaveOneWinner(t *testing.T) {
 	r.want("PreconditionFailed", "DELETE", "/d/k", "", "If-Match: "+etagOf(""))
 }
 
+func TestAReplacementRemovesWhatACrashedOneLeft(t *testing.T) {
+	r := newRig(t)
+	r.want("200", "PUT", "/k", "old")
+	r.write(stagingName("k"), "never acknowledged")
+	r.want("200", "PUT", "/k", "new")
+	r.equal(r.ls()+r.read("k"), "[- k]new")
+}
+
+func TestAnEditBreaksOffADownload(t *testing.T) {
+	r := newRig(t)
+	r.write("k", "")
+	r.must(os.Truncate(r.path("k"), 2*maxHashedBytes))
+	resp, err := r.client.Do(r.request("GET", "/k", "", "Range: bytes=0-99999999")) // more than the sockets hold
+	r.must(err)
+	defer resp.Body.Close()
+	r.must(os.Chtimes(r.path("k"), time.Now(), time.Unix(1, 0)))
+	_, err = io.Copy(io.Discard, resp.Body)
+	r.equal(fmt.Sprint(err), io.ErrUnexpectedEOF.Error())
+}
+
 func TestMultipartUpload(t *testing.T) {
 	r := newRig(t)
 	id, first := r.want("200", "POST", "/d/k?uploads", "").UploadId, strings.Repeat("x", 5<<20)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"mime"
 	"path"
 	"time"
@@ -65,8 +66,29 @@ func (o *object) get(in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
 		out = withChecksum(out, o.Checksum)
 		out.ChecksumType = o.Checksum.Type
 	}
-	out.ContentLength, out.Body = &length, o.section(offset, length)
+	content := o.section(offset, length)
+	if length > rehashedBytes {
+		content.Reader = &download{content.Reader, o, length}
+	}
+	out.ContentLength, out.Body = &length, content
 	return &out, nil
+}
+
+// A download withholds its last bytes if the file was edited meanwhile, so that the client does not keep a mixture.
+type download struct {
+	from io.Reader
+	o    *object
+	left int64
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	n, err := d.from.Read(p)
+	if d.left -= int64(n); n > 0 && d.left == 0 {
+		if st, err := d.o.stat(""); err != nil || st.Mtim != d.o.st.Mtim {
+			return 0, cmp.Or(err, errSourceChanged)
+		}
+	}
+	return n, err
 }
 
 // inclusive corrects If-Unmodified-Since for versitygw, which fails it for an object of that very second.

@@ -3,8 +3,9 @@ package gateway
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 
 	"github.com/versity/versitygw/s3err"
 	"golang.org/x/sys/unix"
@@ -80,6 +81,9 @@ func (r *request) replace(o *object, dir file, name string, when condition) erro
 		return err
 	}
 	defer l.release()
+	if err := fence(dir, name); err != nil {
+		return err
+	}
 	// Under the lock, other requests can create the name but not remove it. So this must precede the check.
 	old, missing := dir.open(name, unix.O_PATH|unix.O_NOFOLLOW)
 	if missing == nil {
@@ -96,12 +100,35 @@ func (r *request) replace(o *object, dir file, name string, when condition) erro
 	if err := o.inheritAccess(old); err != nil {
 		return err
 	}
-	return o.renameOver(dir, name, l.confirm)
+	if err := o.renameOver(dir, stagingName(name), name, l.confirm); err != nil {
+		return err
+	}
+	// After a pause, the staging name may have been that of the lock's next holder.
+	if st, err := dir.stat(name); (err != nil || st.Ino != o.st.Ino) && l.confirm() != nil {
+		return errUnavailable
+	}
+	return nil
+}
+
+func stagingName(name string) string {
+	return fmt.Sprintf("%s%x", hiddenPrefix, sha256.Sum224([]byte(name)))
+}
+
+// fence removes the file with which an earlier holder of the lock meant to replace a name. If that holder was only
+// paused, its rename then fails.
+func fence(dir file, name string) error {
+	_, err := dir.stat(stagingName(name))
+	if err == nil {
+		err = unix.Unlinkat(dir.fd(), stagingName(name), 0)
+	}
+	if err == unix.ENOENT {
+		return nil
+	}
+	return err
 }
 
 // renameOver gives a new file a name that may exist. A link cannot do that, so the file first gets a hidden name.
-func (o *object) renameOver(dir file, name string, confirm func() error) error {
-	hidden := hiddenPrefix + rand.Text()
+func (o *object) renameOver(dir file, hidden, name string, confirm func() error) error {
 	if err := o.link(dir, hidden); err != nil {
 		return err
 	}

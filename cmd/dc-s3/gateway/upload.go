@@ -141,7 +141,7 @@ func (r *request) putPart(key, id string, number int32, fill func(*upload, *obje
 	}
 	name := strconv.Itoa(int(number))
 	if err = part.link(u.dir, name); err == unix.EEXIST {
-		err = part.renameOver(u.dir, name, func() error { return nil })
+		err = part.renameOver(u.dir, hiddenPrefix+uuid.NewString(), name, func() error { return nil })
 	}
 	if absent(err) {
 		return nil, errNoSuchUpload
@@ -158,7 +158,9 @@ func (s *store) CompleteMultipartUpload(
 		u, err := r.openUpload(*in.Key, *in.UploadId)
 		if err == nil {
 			defer u.dir.Close()
-			o, err = r.assemble(u, in)
+			if o = r.completedBefore(u.Key, u.id); o == nil {
+				o, err = r.assemble(u, in)
+			}
 		}
 		if err != nil {
 			if o = r.completedBefore(*in.Key, *in.UploadId); o == nil {
@@ -286,4 +288,10 @@ func (r *request) dropIndex(id string) {
 }
 
 // removeHidden removes an unfinished object. os.RemoveAll follows no symbolic link below the directory.
-func (f file) removeHidden(name string) error { return os.RemoveAll(f.procPath() + "/" + name) }
+func (f file) removeHidden(name string) error {
+	if ctl, err := f.open(name+"/.dc/ctl", unix.O_WRONLY); err == nil {
+		_, _ = ctl.WriteString("trash off\n") // otherwise the parts only take space for longer
+		ctl.Close()
+	}
+	return os.RemoveAll(f.procPath() + "/" + name)
+}
