@@ -125,7 +125,8 @@ func (a *quotaAccount) takeAllowed(need file.Amount) bool {
 	})
 }
 
-// takeFree reserves need if the quota has room for it. If not, it tells whether that may change in a moment.
+// takeFree reserves need if the quota has room for it. If not, it tells whether that may change in a moment, as it
+// does when other calls use less than they have reserved.
 func (a *quotaAccount) takeFree(need file.Amount) (unsettled bool, _ error) {
 	a.fs.quotas.mu.Lock()
 	defer a.fs.quotas.mu.Unlock()
@@ -133,8 +134,8 @@ func (a *quotaAccount) takeFree(need file.Amount) (unsettled bool, _ error) {
 	if a.takeLocked(need, u.Limit.Minus(u.Used())) {
 		return false, nil
 	}
-	return u.Counting || u.Removing || a.spent != file.Amount{} && fits(need, u.Limit.Minus(u.Used()), u.Limit),
-		dc.Errorf(dc.OverQuota, "", "", "%w", quotaError{a.dir, u.Limit, u.Used().Plus(a.spent), need})
+	return u.Counting || u.Removing || fits(need, u.Limit.Minus(u.Used()), u.Limit),
+		dc.Errorf(dc.OverQuota, "", "", "%w", quotaError{a.dir, u.Limit, u.Used(), need})
 }
 
 func (a *quotaAccount) takeLocked(need, room file.Amount) bool {
@@ -155,32 +156,37 @@ func (a *quotaAccount) takeSlowly(caller context.Context, near file.Ino, need fi
 	ctx := dc.WithPrincipal(context.Background(), dc.System(a.fs.cfg.Node))
 	ctx, cancel := context.WithTimeout(ctx, a.fs.patience())
 	defer cancel()
-	began := time.Now()
+	for began := time.Now(); ; time.Sleep(quotaPoll) {
+		unsettled, err := a.takeInTurn(ctx, near, need)
+		if !unsettled || time.Since(began) > quotaSettleWait || caller.Err() != nil {
+			return err
+		}
+	}
+}
+
+// takeInTurn is one attempt of takeSlowly. Its results are those of takeFree.
+func (a *quotaAccount) takeInTurn(ctx context.Context, near file.Ino, need file.Amount) (unsettled bool, _ error) {
 	select {
 	case a.turn <- struct{}{}:
 		defer func() { <-a.turn }()
 	case <-ctx.Done():
-		return dc.Errorf(dc.Unavailable, "quota", a.dir.String(), "waited for the usage: %w", ctx.Err())
+		return false, dc.Errorf(dc.Unavailable, "quota", a.dir.String(), "waited for the usage: %w", ctx.Err())
 	}
 	if time.Since(a.read) >= quotaFreshFor {
 		if err := a.refresh(ctx, near, file.Amount{}); err != nil {
-			return err
+			return false, err
 		}
 	}
-	for !a.takeAllowed(need) {
-		if err := a.commit(ctx, near); err != nil {
-			return err
-		}
-		unsettled, err := a.takeFree(need)
-		if !unsettled || time.Since(began) > quotaSettleWait || caller.Err() != nil {
-			return err
-		}
-		time.Sleep(quotaPoll)
+	if a.takeAllowed(need) {
+		return false, nil
 	}
-	return nil
+	if err := a.commit(ctx, near); err != nil {
+		return false, err
+	}
+	return a.takeFree(need)
 }
 
-// commit has all that this node has buffered in the quota committed, and reads the usage. The caller has the turn.
+// commit commits what this node has buffered in the quota, and reads the usage. The caller has the turn.
 func (a *quotaAccount) commit(ctx context.Context, near file.Ino) error {
 	a.fs.quotas.mu.Lock()
 	done := a.spent.Minus(a.active)

@@ -73,8 +73,10 @@ func (n *inode) attr() file.Attr {
 // growth returns the file's quotas and at most how many bytes a write adds. An off of -1 is the end of the file.
 func (n *inode) growth(off, length int64) (file.Quotas, int64) {
 	if !n.dirtySince(0) { // it may have been open for long; otherwise the next commit brings a new quota
-		if a, left := n.fs.cfg.Service.Leased(n.ino); left > 0 && a.Quotas != n.attr().Quotas {
-			n.saw(a)
+		if a, left := n.fs.cfg.Service.Leased(n.ino); left > 0 {
+			if last := n.attr(); a.Quotas != last.Quotas || a.Version != last.Version {
+				n.saw(a)
+			}
 		}
 	}
 	a := n.attr()
@@ -121,23 +123,26 @@ func (n *inode) reservePart(ctx context.Context, off, length int64) (reservation
 	for {
 		room, err := n.reserveRange(ctx, off, length)
 		over, ok := errors.AsType[quotaError](err)
-		if !ok || over.used.Bytes >= over.limit.Bytes {
+		free := over.limit.Minus(over.used).Bytes
+		if !ok || free == 0 || free >= length {
 			return room, length, err
 		}
-		length = over.limit.Bytes - over.used.Bytes
+		length = free
 	}
 }
 
 // reserveWrite finds room for a write request, and returns how many of its bytes to take.
 func (n *inode) reserveWrite(ctx context.Context, in *fuse.WriteIn, length int64) (reservation, int64, error) {
+	off := int64(in.Offset)
 	switch {
 	case in.WriteFlags&fuse.WRITE_CACHE != 0: // the kernel would not notice a short write of mapped pages
-		room, err := n.reserveRange(ctx, int64(in.Offset), length)
-		return room, length, err
-	case in.Flags&unix.O_APPEND != 0:
-		return n.reservePart(ctx, -1, length)
+	case in.Flags&unix.O_APPEND != 0: // an append lands whole or not at all
+		off = -1
+	default:
+		return n.reservePart(ctx, off, length)
 	}
-	return n.reservePart(ctx, int64(in.Offset), length)
+	room, err := n.reserveRange(ctx, off, length)
+	return room, length, err
 }
 
 // reserveCopy finds room for a copy into n, and shortens it to that.
