@@ -18,15 +18,16 @@ import (
 const (
 	removalPause = 30 * time.Second // after so long, a process's removals go into a new entry
 	maxRemovers  = 4096
-	// A node that has never seen a trash waits so long for a directory above a removal, and then for a while not at all.
-	trashTimeout    = time.Second
-	trashUnanswered = 5 * time.Second
+	// A node that has never seen a trash waits so long for another group, and only briefly soon after a failure.
+	trashTimeout      = 3 * time.Second
+	trashRetryTimeout = 50 * time.Millisecond
+	trashUnanswered   = 5 * time.Second
 )
 
 // trashUse is what a node knows about the use of trashes (docs/design/trash.md).
 type trashUse struct {
 	seen       atomic.Bool  // some directory has one
-	unanswered atomic.Int64 // when trashTimeout last ran out, Unix nanoseconds
+	unanswered atomic.Int64 // when another group last failed to answer, Unix nanoseconds
 
 	mu       sync.Mutex
 	removers map[removerKey]remover
@@ -64,25 +65,31 @@ func (u *trashUse) remover(ctx context.Context) remover {
 	return r
 }
 
-// statAbove reads a directory that may set a trash. It returns the zero Attr if the climb is to end without one. A
+// A groupFinder is a [Service] that has several groups. client.Data is one.
+type groupFinder interface{ GroupOf(slot uint16) int }
+
+// statAbove reads ino on the way up from dir. It returns the zero Attr if the climb is to end without a trash. Another
 // group without a leader must neither make removals final, nor stop them in a cluster that uses no trash.
-func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
+func (f *FS) statAbove(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
 	if a, left := f.cfg.Service.Leased(ino); left > 0 {
 		return a, nil
 	}
 	attempt := ctx
-	if !f.trash.seen.Load() {
+	g, ok := f.cfg.Service.(groupFinder)
+	if ok && !f.trash.seen.Load() && g.GroupOf(ino.Slot()) != g.GroupOf(dir.Slot()) {
+		timeout := trashTimeout
 		if time.Since(time.Unix(0, f.trash.unanswered.Load())) < trashUnanswered {
-			return file.Attr{}, nil
+			timeout = trashRetryTimeout
 		}
 		var cancel context.CancelFunc
-		attempt, cancel = context.WithTimeout(ctx, trashTimeout)
+		attempt, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	a, err := f.cfg.Service.Stat(attempt, ino, 0)
-	if err != nil && attempt.Err() != nil && ctx.Err() == nil {
+	switch kind := dc.KindOf(err); {
+	case kind == dc.Unavailable && attempt != ctx && ctx.Err() == nil:
 		f.trash.unanswered.Store(time.Now().UnixNano())
-	} else if err == nil || dc.KindOf(err) != dc.Stale {
+	case kind != dc.Stale:
 		return a, err
 	}
 	return file.Attr{}, nil
@@ -93,7 +100,7 @@ func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, _ err
 	decided := false
 	stat := func(ino file.Ino) (file.Attr, error) {
 		if !decided {
-			return f.statAbove(ctx, ino)
+			return f.statAbove(ctx, dir, ino)
 		}
 		if a, left := f.cfg.Service.Leased(ino); left > 0 { // the tree may lie in a trash, which is not worth a wait
 			return a, nil

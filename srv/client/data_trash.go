@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
@@ -24,8 +26,12 @@ func (d *Data) AwaitTrash(ctx context.Context, sinceMs int64) bool {
 	ask = dc.WithPrincipal(ask, dc.System(d.c.Node()))
 	var emptying atomic.Bool
 	_ = d.eachKnown(func(g *dataGroup) error {
-		return g.query(ask, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-			out, err := s.Space(ctx, &dcpb.DataSpaceRequest{Header: h, WantRoom: true})
+		id, err := g.find(ask)
+		if err != nil {
+			return err
+		}
+		return d.leaders.Query(ask, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			out, err := dcpb.NewDataClient(cc).Space(ctx, &dcpb.DataSpaceRequest{Header: h, WantRoom: true})
 			d.places.atLeast(int(out.GetGroups()))
 			emptying.CompareAndSwap(false, out.GetEmptyingTrash())
 			return err

@@ -22,8 +22,9 @@ const (
 	maxRoundBytes   = 16 << 30
 	inodeBytes      = 4 * dc.KiB // what an inode is taken to free besides its content
 	// roundRest is how long deleted files take to become free space: they rest, are purged, and lose their blocks.
-	roundRest = orphanRest + 2*sweepEvery
-	wantedFor = 2 * time.Second
+	roundRest    = orphanRest + 2*sweepEvery
+	longestRound = time.Minute // after which deletions that are still under way hold up no further round
+	wantedFor    = 2 * time.Second
 )
 
 func lately(d time.Duration, unixNano int64) bool { return time.Since(time.Unix(0, unixNano)) < d }
@@ -35,16 +36,24 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 		!k.t.care.outOfSpace(ctx, lately(wantedFor, state.wanted.Load())) {
 		return nil
 	}
-	if k.roundBytes = min(4*k.roundBytes, maxRoundBytes); !lately(file.TrashWait, state.emptied.Load()) {
-		k.roundBytes = firstRoundBytes
+	size := int64(firstRoundBytes)
+	if lately(file.TrashWait, state.emptied.Load()) {
+		size = min(4*k.roundBytes, maxRoundBytes)
 	}
 	var entries []*command.DataExpire
-	err := k.r.Local(func(rd storage.Reader) error { entries = oldestOfSize(rd, k.roundBytes); return nil })
+	err := k.r.Local(func(rd storage.Reader) error {
+		deleting := len(data.Removals(rd, 0, 1)) > 0 || len(data.Orphans(rd, 0, sweepPage)) == sweepPage
+		if !deleting || !lately(longestRound, state.emptied.Load()) {
+			entries = oldestOfSize(rd, size)
+		}
+		return nil
+	})
 	if err != nil || len(entries) == 0 {
 		return err
 	}
 	k.s.cfg.Log.Warn("the disks are full: deleting the oldest entries of the trash early",
 		"group", k.r.Group(), "entries", len(entries))
+	k.roundBytes = size
 	state.emptied.Store(time.Now().UnixNano())
 	err = k.expire(ctx, entries)
 	state.emptied.Store(time.Now().UnixNano())
@@ -62,7 +71,7 @@ func oldestOfSize(rd storage.Reader, sizeBytes int64) []*command.DataExpire {
 		var t data.Tally
 		top := data.Stop{Ino: file.Ino(e.Ino), Leaf: !data.IsDir(rd, file.Ino(e.Ino))}
 		if uncounted := t.Walk(rd, []data.Stop{top}, file.TallyPage); len(uncounted) > 0 {
-			sizeBytes -= dc.MaxBlockBytes
+			sizeBytes -= firstRoundBytes
 		}
 		if sizeBytes -= t.Sum.Bytes + t.Sum.Files*inodeBytes; sizeBytes <= 0 {
 			return entries[:i+1]

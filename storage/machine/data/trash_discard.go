@@ -199,6 +199,10 @@ func (d *discard) finish() {
 		return
 	}
 	in := d.inode(uint64(d.leaf))
+	if hasSeveralNames(in) { // paths and settings are found through the name in the inode, so make that another one
+		d.dropLink(in, d.from.dir, d.from.name)
+		d.tx.Set(linkKey(inoOf(in), file.Ino(in.Parent), in.Name), nil)
+	}
 	d.moveLink(in, d.from.dir, d.from.name, inoOf(at), d.add(at, d.from.name, in))
 	in.Ctime = d.now
 	d.put(in)
@@ -214,7 +218,9 @@ func (d *discard) prepareTrash() (trash *command.DataInode) {
 		trash.TrashAgeNs = tree.Settings.GetTrashNs()
 		d.put(tree)
 	}
-	trash.TrashAgeNs = max(trash.TrashAgeNs, d.leastAge)
+	if d.leastAge > trash.TrashAgeNs || d.leastAge > 0 && empty(d.tx, inoOf(trash)) {
+		trash.TrashAgeNs = d.leastAge
+	}
 	if d.displaced != nil {
 		e := d.entryNamed(d.entry)
 		old := d.inode(e.Ino)
