@@ -123,13 +123,16 @@ func (x *cloning) list(ctx context.Context, dir *cloneName) error {
 			return dc.Wrap(err, "clone", dir.source())
 		}
 		for _, e := range page {
+			if after = e.Name; dir.from == file.Root && e.Name == file.JobsDir { // no listing shows it
+				continue
+			}
 			n := &cloneName{dir: dir, name: e.Name, from: e.Attr.Ino, isDir: e.Attr.IsDir(), names: e.Attr.Nlink}
 			n.bytes = e.Attr.Allocated
 			batch := cloneBatch{slot: n.from.Slot()}
 			if dir.to.Slot() != batch.slot {
 				batch.foreign = dir.to
 			}
-			x.batches[batch], after = append(x.batches[batch], n), e.Name
+			x.batches[batch] = append(x.batches[batch], n)
 		}
 		if x.queued += len(page); x.queued >= cloneQueued {
 			err = x.flush(ctx)

@@ -70,7 +70,8 @@ func (d *Data) unlessHidden(ctx context.Context, dir file.Ino, err error) error 
 	if p, _ := dc.PrincipalOf(ctx); err == nil || p.Via == nil || !p.Via.Narrowed {
 		return err
 	}
-	if _, refusal := d.Permit(ctx, file.Access{Ino: dir, Name: ".", Want: file.MayRead}); errors.Is(refusal, dc.Denied) {
+	_, refusal := d.Permit(ctx, file.Access{Ino: dir, Name: ".", Want: file.MayRead})
+	if errors.Is(refusal, dc.Denied) {
 		return dc.Errorf(dc.Denied, "", "", "the source is not among the paths that the caller may read")
 	}
 	return err

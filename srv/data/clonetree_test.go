@@ -110,7 +110,8 @@ func TestACloneWhoseNodeDiesAtAnyStepIsWholeOrAbsent(t *testing.T) {
 func TestSnapshotsAndClonesSurviveNewLeadersAtAnyStep(t *testing.T) {
 	match := func(q any) bool {
 		name := fmt.Sprintf("%T", q)
-		return isCloneStep(q) || rounds(1) > 1 && (strings.Contains(name, "Snapshot") || strings.Contains(name, "Command"))
+		return isCloneStep(q) ||
+			rounds(1) > 1 && (strings.Contains(name, "Snapshot") || strings.Contains(name, "Command"))
 	}
 	var electing sync.WaitGroup
 	elect := func(x tree, first bool, deliver func() error) error {
@@ -188,10 +189,11 @@ func TestACloneGivesNobodyNewPower(t *testing.T) {
 		_, _, err := x.d.Make(x.ctx(), file.Make{Dir: file.Root, Name: "disk", Mode: file.BlockDev | 0o666, Rdev: 1})
 		x.must(err)
 		for line, want := range map[string]dc.Kind{
-			"secret c": dc.Denied, "top c": dc.Denied, "top/sub/f c": dc.Denied, "top/.dc/snapshots/s/sub/f c": dc.Denied,
+			"top c": dc.Denied, "top/sub/f c": dc.Denied, "top/.dc/snapshots/s/sub/f c": dc.Denied,
 			"top/f top/c": dc.Denied, "disk c": dc.NotOwner, "top/f secret": dc.Exists, "top/f .dc": dc.NotOwner,
 			"none c": dc.NotFound, "top/.dc/snapshots/none c": dc.NotFound, "top/f/x c": dc.NotDir,
-			"../kv c": dc.CrossDevice, "top/.dc/ctl c": dc.Invalid,
+			"secret c": dc.Denied,
+			"../kv c":  dc.CrossDevice, "top/.dc/ctl c": dc.Invalid, "top/f " + file.JobsDir: dc.NotOwner,
 		} {
 			source, name, _ := strings.Cut(line, " ")
 			if err := x.by(1).clone(source, name); !errors.Is(err, want) {

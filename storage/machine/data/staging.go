@@ -68,6 +68,9 @@ func (o *operation) beginClone(parent file.Ino, name []byte) (*command.DataResul
 
 // cloneTarget loads a directory in which the caller may create name.
 func (o *operation) cloneTarget(parent file.Ino, name []byte) (*command.DataInode, error) {
+	if parent == file.Root && string(name) == file.JobsDir {
+		return nil, dc.Errorf(dc.NotOwner, cloneOp, file.JobsDir, "the name is reserved for the output of jobs")
+	}
 	dir, err := liveDir(o.tx, cloneOp, parent)
 	if err != nil {
 		return nil, err
