@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -17,6 +18,9 @@ import (
 	"github.com/versity/versitygw/s3response"
 	"golang.org/x/sys/unix"
 )
+
+// badLabel matches names that versitygw accepts, but DNS and many clients do not.
+var badLabel = regexp.MustCompile(`\.[.-]|-\.`)
 
 // owner describes a uid. Only the caller's name is known.
 func (r *request) owner(uid uint32) s3response.Owner {
@@ -72,6 +76,9 @@ func (s *store) HeadBucket(ctx context.Context, in *s3.HeadBucketInput) (*s3.Hea
 
 // CreateBucket makes a directory that only its owner can enter, since a new bucket of S3 is private.
 func (s *store) CreateBucket(ctx context.Context, in *s3.CreateBucketInput, acl []byte) error {
+	if badLabel.MatchString(*in.Bucket) {
+		return s3err.GetBucketErr(s3err.ErrInvalidBucketName, *in.Bucket)
+	}
 	if *in.ObjectLockEnabledForBucket {
 		return notImplemented("Object locks are not supported.")
 	}
@@ -89,7 +96,7 @@ func (s *store) CreateBucket(ctx context.Context, in *s3.CreateBucketInput, acl 
 			return cmp.Or(err, r.syncDir(root))
 		}
 		if st, err := root.stat(*in.Bucket); err == nil && isDir(st) && int(st.Uid) == r.user.UID {
-			return s3err.GetBucketErr(s3err.ErrBucketAlreadyOwnedByYou, *in.Bucket)
+			return r.syncDir(root) // as in Amazon's us-east-1, so that a retry succeeds
 		}
 		return s3err.GetBucketErr(s3err.ErrBucketAlreadyExists, *in.Bucket)
 	})

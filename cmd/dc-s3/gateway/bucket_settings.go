@@ -114,3 +114,23 @@ func (*store) GetBucketVersioning(context.Context, string) (s3response.GetBucket
 func (*store) GetObjectLockConfiguration(context.Context, string) ([]byte, error) {
 	return nil, s3err.GetAPIError(s3err.ErrObjectLockConfigurationNotFound)
 }
+
+func (*store) PutObjectLockConfiguration(context.Context, string, []byte) error {
+	return s3err.GetAPIError(s3err.ErrObjectLockConfigurationNotAllowed)
+}
+
+func (*store) PutObjectRetention(context.Context, string, string, string, []byte) error {
+	return errNoLocks
+}
+
+func (*store) PutObjectLegalHold(context.Context, string, string, string, bool) error {
+	return errNoLocks
+}
+
+func (*store) GetObjectRetention(context.Context, string, string, string) ([]byte, error) {
+	return nil, errNoLocks
+}
+
+func (*store) GetObjectLegalHold(context.Context, string, string, string) (*bool, error) {
+	return nil, errNoLocks
+}

@@ -15,6 +15,15 @@ type checksum struct {
 	Algorithm types.ChecksumAlgorithm `json:"algorithm"`
 	Type      types.ChecksumType      `json:"type,omitempty"`
 	Value     string                  `json:"value,omitempty"`
+	Parts     []string                `json:"parts,omitempty"` // their values, unless there are too many
+}
+
+// ofPart gives the checksum of a part of a multipart object; it is zero if that is not known.
+func (c checksum) ofPart(number int32) checksum {
+	if int(number) > len(c.Parts) {
+		return checksum{}
+	}
+	return checksum{Algorithm: c.Algorithm, Type: c.Type, Value: c.Parts[number-1]}
 }
 
 // checksumField finds a message's field for an algorithm. A dozen types of message have one for each of ten algorithms.
@@ -60,6 +69,11 @@ func (c checksum) reader(r io.Reader) (*utils.HashReader, error) {
 
 // combine computes the checksum of a multipart object from those of its parts.
 func (c checksum) combine(parts []*object) (_ checksum, err error) {
+	if c.Algorithm != "" && len(parts) <= maxPartChecksums {
+		for _, p := range parts {
+			c.Parts = append(c.Parts, p.Checksum.Value)
+		}
+	}
 	switch {
 	case c.Algorithm == "":
 	case c.Type == types.ChecksumTypeComposite:

@@ -13,6 +13,7 @@ var (
 	errDenied       = s3err.GetAPIError(s3err.ErrAccessDenied)
 	errNoSuchKey    = s3err.GetAPIError(s3err.ErrNoSuchKey)
 	errNoSuchUpload = s3err.GetAPIError(s3err.ErrNoSuchUpload)
+	errNoLocks      = s3err.GetAPIError(s3err.ErrMissingObjectLockConfiguration)
 	errNoGrants     = notImplemented("ACLs and bucket policies are not supported. " +
 		"Use chmod, setfacl or /dc/auth/policy.")
 	errBadKey = apiError(http.StatusBadRequest, "InvalidArgument",

@@ -62,16 +62,18 @@ func (o *object) get(in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
 	if len(o.Tags) > 0 {
 		out.TagCount = new(int32(len(o.Tags)))
 	}
-	if in.ChecksumMode == types.ChecksumModeEnabled && length == o.st.Size {
-		out = withChecksum(out, o.Checksum)
-		out.ChecksumType = o.Checksum.Type
+	var sum checksum
+	if out.PartsCount != nil {
+		sum = o.Checksum.ofPart(*in.PartNumber)
+	} else if in.ChecksumMode == types.ChecksumModeEnabled && length == o.st.Size {
+		sum = o.Checksum
 	}
 	content := o.section(offset, length)
 	if length > rehashedBytes {
 		content.Reader = &download{content.Reader, o, length}
 	}
-	out.ContentLength, out.Body = &length, content
-	return &out, nil
+	out.ContentLength, out.Body, out.ChecksumType = &length, content, sum.Type
+	return new(withChecksum(out, sum)), nil
 }
 
 // A download withholds its last bytes if the file was edited meanwhile, so that the client does not keep a mixture.

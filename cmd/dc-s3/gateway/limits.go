@@ -12,6 +12,7 @@ const (
 	maxKeyBytes      = 1024
 	maxPutBytes      = 5 << 30
 	maxDocumentBytes = 4 << 20 // of a request's XML
+	maxPartChecksums = 400     // more might not fit into an attribute
 	maxHashedBytes   = maxPutBytes
 
 	idleTimeout = time.Minute      // for each read or write of a connection

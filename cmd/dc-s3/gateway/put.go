@@ -116,7 +116,7 @@ func (b body) copyTo(w io.Writer, rec *record) error {
 	}
 	rec.ETag, rec.Checksum = etag, checksum{}
 	if sum.Algorithm != "" {
-		rec.Checksum = checksum{sum.Algorithm, types.ChecksumTypeFullObject, value()}
+		rec.Checksum = checksum{Algorithm: sum.Algorithm, Type: types.ChecksumTypeFullObject, Value: value()}
 	}
 	return nil
 }

@@ -108,7 +108,7 @@ func checkHeaders(c *fasthttp.RequestCtx) s3err.S3Error {
 		case strings.HasPrefix(name, "x-amz-server-side-encryption"):
 			return notImplemented("Server-side encryption is not supported. Encrypt in the client.")
 		case strings.HasPrefix(name, "x-amz-object-lock-"):
-			return s3err.GetAPIError(s3err.ErrMissingObjectLockConfiguration)
+			return errNoLocks
 		case name == "x-amz-write-offset-bytes", name == "x-amz-rename-source":
 			return notImplemented("The header " + name + " is not supported.")
 		}

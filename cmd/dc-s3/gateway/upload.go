@@ -287,11 +287,19 @@ func (r *request) dropIndex(id string) {
 	_ = r.asServer(func() error { return os.Remove(r.indexPath(id)) })
 }
 
-// removeHidden removes an unfinished object. os.RemoveAll follows no symbolic link below the directory.
+// removeHidden removes an unfinished object: a file, or a directory of parts.
 func (f file) removeHidden(name string) error {
-	if ctl, err := f.open(name+"/.dc/ctl", unix.O_WRONLY); err == nil {
-		_, _ = ctl.WriteString("trash off\n") // otherwise the parts only take space for longer
-		ctl.Close()
+	if dir, err := f.open(name, unix.O_DIRECTORY); err == nil {
+		defer dir.Close()
+		if ctl, err := dir.open(".dc/ctl", unix.O_WRONLY); err == nil {
+			_, _ = ctl.WriteString("trash off\n") // if it fails, the parts only take space for longer
+			ctl.Close()
+		}
+		// RemoveAll begins with an rmdir, whose failure would be a line in /dc/.dc/errors for every upload.
+		parts, _ := dir.Readdirnames(0)
+		for _, part := range parts {
+			_ = unix.Unlinkat(dir.fd(), part, 0)
+		}
 	}
-	return os.RemoveAll(f.procPath() + "/" + name)
+	return os.RemoveAll(f.procPath() + "/" + name) // it follows no symbolic link below the directory
 }
