@@ -271,7 +271,7 @@ func (f *FS) amountOf(ctx context.Context, a file.Attr) (file.Amount, error) {
 	defer scan.Close()
 	t, err := scan.Run(f.asNode(ctx))
 	if err == nil && t.Unlisted > 0 {
-		err = dc.Errorf(dc.CrossDevice, "rename", "", "a tree that enters a quota has directories that cannot be listed")
+		err = dc.Errorf(dc.CrossDevice, "rename", "", "the tree cannot be listed to count it for its new quota")
 	}
 	return file.Amount{Bytes: t.Bytes, Files: t.Files}, err
 }

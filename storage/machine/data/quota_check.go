@@ -101,7 +101,7 @@ func (c *checker) quotaCounts() {
 	}
 }
 
-// mendQuota sets a count unless it has changed since the check, or derives the quotas of an inode and its entries again.
+// mendQuota sets a count unless it has changed since the check, or corrects the quotas of an inode and its entries.
 func (o *operation) mendQuota(ino uint64, c *command.DataQuotaRepair) (mended bool) {
 	if c.Was != nil {
 		k := quotaKey(ino, uint16(c.Slot))
