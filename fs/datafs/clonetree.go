@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -46,7 +47,7 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 		room, err = f.reserveIn(ctx, dir, size)
 		return err
 	}
-	return service.CloneTree(ctx, c)
+	return service.CloneTree(synth.WithinGrants(ctx), c)
 }
 
 // parseClone reads the arguments of clone in the ctl file of dir. mounted is the path of the filesystem's root.
@@ -73,7 +74,7 @@ func parseClone(dir file.Ino, mounted string, args []string) (c file.TreeClone, 
 }
 
 // seesAllFiles tells whether a process has the root of this filesystem mounted. If not, as in a container with one
-// directory as a volume, a path that the daemon follows must not lead it out. Leaders keep tasks to their mounts.
+// directory as a volume, a path that the daemon follows must not lead it out. A task is kept to its grants.
 func seesAllFiles(who dc.Principal) bool {
 	if who.Job != "" {
 		return true
