@@ -69,9 +69,14 @@ func (p *packing) otherQuotas() (all []*command.TopicQuota) {
 	return all
 }
 
+// asDaemon is for the calls of a leader. A request from its own node brings along the user's principal and fence.
+func (c *Client) asDaemon(ctx context.Context) context.Context {
+	return dc.WithFence(dc.WithPrincipal(ctx, dc.System(c.Node())), dc.Fence{})
+}
+
 // BytesByGroup tells a leader how much each group has of a table.
 func (k *KV) BytesByGroup(ctx context.Context, home dc.GroupID, table uint64) (map[dc.GroupID]uint64, error) {
-	said, _, err := k.census(ctx, Descriptor{ID: table, Group: home})
+	said, _, err := k.census(k.c.asDaemon(ctx), Descriptor{ID: table, Group: home})
 	sizes := map[dc.GroupID]uint64{}
 	for g, reply := range said {
 		sizes[g] = reply.Bytes
@@ -81,7 +86,7 @@ func (k *KV) BytesByGroup(ctx context.Context, home dc.GroupID, table uint64) (m
 
 // StatIn asks one group about a topic, for the leader of another.
 func (t *Topics) StatIn(ctx context.Context, g dc.GroupID, topic uint64) (*dcpb.TopicStatReply, error) {
-	return t.stat(ctx, Descriptor{ID: topic}, g, statOptions{})
+	return t.stat(t.c.asDaemon(ctx), Descriptor{ID: topic}, g, statOptions{})
 }
 
 // ReportTrashed has meta free a table's name and list it in the trash, for the leader of its home.
@@ -96,6 +101,7 @@ func (t *Topics) ReportTrashed(ctx context.Context, report *command.MetaEnterTra
 }
 
 func (c *Client) reportTrashed(ctx context.Context, report *command.MetaEnterTrash) error {
+	ctx = c.asDaemon(ctx)
 	return c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		_, err := dcpb.NewDroppedClient(cc).Enter(ctx, &dcpb.DroppedEnterRequest{Header: h, Report: report})
 		return err
@@ -117,7 +123,7 @@ func (t *Topics) EndTrash(ctx context.Context, d *command.MetaDescriptor) error 
 	end, err := awaitEnd(ctx, d)
 	if err == nil {
 		op := &command.TopicCommand_EndTrash{EndTrash: end}
-		_, err = t.change(ctx, dc.GroupID(d.Group), &command.TopicCommand{Topic: d.Id, Op: op})
+		_, err = t.change(t.c.asDaemon(ctx), dc.GroupID(d.Group), &command.TopicCommand{Topic: d.Id, Op: op})
 	}
 	return err
 }

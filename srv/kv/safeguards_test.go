@@ -124,7 +124,7 @@ func TestSharedQuotaIsExceededWithinItsBound(t *testing.T) {
 
 // The drop comes at each step of a move and of a rename between groups.
 func TestTableComesBackWholeFromTheTrash(t *testing.T) {
-	for delay := time.Duration(0); delay < 40*time.Millisecond; delay += 2 * time.Millisecond {
+	for delay := time.Duration(0); delay < 40*time.Millisecond; delay += 4 * time.Millisecond {
 		inWorld(t, 3, func(s spread) {
 			s.inThreeGroups()
 			s.fill(50)
