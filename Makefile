@@ -142,7 +142,7 @@ long-packages:
 	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS), \
 		$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
-	cd cmd/dc-s3 && $(GO) vet ./... && $(LONG_TEST) ./gateway
+	cd cmd/dc-s3 && $(LONG_TEST) ./gateway
 	tests/software/run bin
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
@@ -152,6 +152,8 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
+	$(S3) vet ./...
+	staticcheck=$$($(TOOL) -n staticcheck) && cd cmd/dc-s3 && $$staticcheck ./...
 	$(TEST) ./tests/arch ./tests/docs
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz

@@ -101,7 +101,33 @@ func (r *request) unlink(dir file, name string, when condition) error {
 	if err := cmp.Or(r.check(when, dir, name), l.confirm()); err != nil {
 		return err
 	}
+	if when != nil {
+		return unlinkFenced(dir, name, l)
+	}
 	return unix.Unlinkat(dir.fd(), name, 0)
+}
+
+// unlinkFenced moves a file into a directory that the lock's next holder removes. However long this request is paused,
+// it can thus remove only the file that it has checked.
+func unlinkFenced(dir file, name string, l *lock) error {
+	if err := unix.Mkdirat(dir.fd(), stagingName(name), 0o777); err != nil {
+		return err
+	}
+	staging, err := dir.open(stagingName(name), unix.O_PATH|unix.O_DIRECTORY)
+	if err == nil {
+		defer staging.Close()
+		err = l.confirm()
+	}
+	if err == nil {
+		err = unix.Renameat(dir.fd(), name, staging.fd(), name)
+		// What a failure leaves is hidden, and goes with the next change of this key.
+		_ = unix.Unlinkat(staging.fd(), name, 0)
+		_ = unix.Unlinkat(dir.fd(), stagingName(name), unix.AT_REMOVEDIR)
+	}
+	if absent(err) {
+		return errUnavailable
+	}
+	return err
 }
 
 func (r *request) unmarkDirectory(dir file, path string, when condition) error {

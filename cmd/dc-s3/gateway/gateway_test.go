@@ -137,6 +137,9 @@ func TestAReplacementRemovesWhatACrashedOneLeft(t *testing.T) {
 	r.write(stagingName("k"), "never acknowledged")
 	r.want("200", "PUT", "/k", "new")
 	r.equal(r.ls()+r.read("k"), "[- k]new")
+	r.must(os.Mkdir(r.path(stagingName("k")), 0o755))
+	r.want("204", "DELETE", "/k", "", "If-Match: "+etagOf("new"))
+	r.equal(r.ls(), "[]")
 }
 
 func TestAnEditBreaksOffADownload(t *testing.T) {

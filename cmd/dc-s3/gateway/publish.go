@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/versity/versitygw/s3err"
 	"golang.org/x/sys/unix"
@@ -114,12 +115,12 @@ func stagingName(name string) string {
 	return fmt.Sprintf("%s%x", hiddenPrefix, sha256.Sum224([]byte(name)))
 }
 
-// fence removes the file with which an earlier holder of the lock meant to replace a name. If that holder was only
+// fence removes what an earlier holder of the lock has staged to replace or delete a name. If that holder was only
 // paused, its rename then fails.
 func fence(dir file, name string) error {
 	_, err := dir.stat(stagingName(name))
 	if err == nil {
-		err = unix.Unlinkat(dir.fd(), stagingName(name), 0)
+		err = os.RemoveAll(dir.procPath() + "/" + stagingName(name))
 	}
 	if err == unix.ENOENT {
 		return nil

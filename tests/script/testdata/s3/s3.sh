@@ -1,4 +1,5 @@
 # Functions for the scripts of the S3 endpoint.
+OUT=out
 
 # own_cluster starts three nodes for this script alone, and sets DC1 to DC3.
 own_cluster() {
@@ -22,11 +23,11 @@ s3() (
 	. "./$1.key" && endpoint=$(url "$2") || exit
 	status=$(curl -s -m 60 --noproxy '*' --cacert ca.pem --aws-sigv4 aws:amz:us-east-1:s3 \
 		-u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
-		-o "${OUT:=out}" -D "$OUT.head" -w '%{http_code}' -X "$3" "$endpoint/$4" "${@:5}")
+		-o "$OUT" -D "$OUT.head" -w '%{http_code}' -X "$3" "$endpoint/$4" "${@:5}")
 	[ "$status" -ge 400 ] && grep -oP '<Code>\K\w+' "$OUT" || echo "$status"
 )
 
 # gives WANT ARGUMENT... succeeds if s3 prints WANT.
 gives() { s3 "${@:2}" | grep -qx "$1"; }
 
-etag() { grep -ioP '^etag: "\K[^"]+' "${OUT:-out}.head"; }
+etag() { grep -ioP '^etag: "\K[^"]+' "$OUT.head"; }
