@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/srv/s3state"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -206,7 +207,7 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		}
 		if c.reserved(at.path) || c.reserved(name) {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
-				"/dc/%s is closed to workers; use /dc/jobs and /dc/log", jobsPath)
+				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So is /dc/%s", jobsPath, s3state.Dir)
 		}
 		switch {
 		case at.closed != nil:
@@ -240,11 +241,11 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		"the file and its directory have been removed, so only its owner can still use it here")
 }
 
-// reserved tells whether a caller on a worker would read, list or change something of jobsPath. Lookups pass, as under
-// a rule, and so does root's count of the whole tree.
+// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3.
+// Lookups pass, as under a rule, and so does root's count of the whole tree.
 func (c *accessCheck) reserved(name string) bool {
 	a := c.access
-	return onWorker(c.p) && policy.Within(name, jobsPath) &&
+	return onWorker(c.p) && (policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir)) &&
 		(a.Want&file.MayWrite != 0 || a.Name == "" && a.Want&(file.MayRead|file.MayExec) != 0)
 }
 

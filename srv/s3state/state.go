@@ -15,7 +15,8 @@ const (
 	Buckets = "data/s3"
 	// PublicAuthority is the copy of the authority's certificate that all users can read.
 	PublicAuthority = "data/s3/.ca.pem"
-	stateDir        = "data/.dc-s3"
+	// Dir holds the state. It is closed to workers.
+	Dir = "data/.dc-s3"
 )
 
 // Directories of the state.
@@ -30,7 +31,7 @@ type State struct{ Mount string }
 
 // Path gives the path of a file of the state.
 func (s State) Path(names ...string) string {
-	return filepath.Join(s.Mount, stateDir, filepath.Join(names...))
+	return filepath.Join(s.Mount, Dir, filepath.Join(names...))
 }
 
 // Create makes the directories that are missing.

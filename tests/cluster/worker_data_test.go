@@ -265,13 +265,18 @@ func (f *workerFiles) changes() {
 	}
 }
 
-// jobsDir has root on the worker try the directory that only Stash may use for it.
+// jobsDir has root on the worker try the directory that only Stash may use for it, and that of the keys of S3.
 func (f *workerFiles) jobsDir() {
-	root, name, other := uint64(file.Root), []byte(file.JobsDir), []byte("data-moved")
+	f.reservedDir(file.JobsDir)
+	f.reservedDir(".dc-s3")
+}
+
+func (f *workerFiles) reservedDir(reserved string) {
+	root, name, other := uint64(file.Root), []byte(reserved), []byte("data-moved")
 	ctx := f.w.on(f.t, f.w.daemon)
-	dir, _, err := f.d.Make(ctx, file.Make{Dir: file.Root, Name: file.JobsDir, Mode: file.Dir | 0o700, Exclusive: true})
+	dir, _, err := f.d.Make(ctx, file.Make{Dir: file.Root, Name: reserved, Mode: file.Dir | 0o700, Exclusive: true})
 	if errors.Is(err, dc.Exists) {
-		dir, err = f.d.Lookup(ctx, file.Root, file.JobsDir)
+		dir, err = f.d.Lookup(ctx, file.Root, reserved)
 	}
 	f.must(err)
 	output := f.make(f.w.daemon, uint64(dir.Ino), "data-output", file.Regular|0o600)
@@ -283,9 +288,9 @@ func (f *workerFiles) jobsDir() {
 	requests["Data/Link"] = &dcpb.DataLinkRequest{Ino: output, Parent: root, Name: other}
 	requests["Data/Rename"] = &dcpb.DataRenameRequest{Parent: root, Name: name, NewParent: root, NewName: other}
 	for method, req := range requests {
-		f.as(f.w.admin, "the output of jobs", method, req, refused)
+		f.as(f.w.admin, reserved, method, req, refused)
 	}
-	f.as(f.w.admin, "the output of jobs", "Data/Tally", dirRequests(uint64(dir.Ino))["Data/Tally"], succeeds)
+	f.as(f.w.admin, reserved, "Data/Tally", dirRequests(uint64(dir.Ino))["Data/Tally"], succeeds)
 	f.alice("the reserved name", "Data/Make", &dcpb.DataMakeRequest{Parent: root, Name: name, Mode: file.Dir}, refused)
 	f.alice("the reserved name", "Data/Link", &dcpb.DataLinkRequest{Ino: f.own, Parent: root, Name: name}, refused)
 }
