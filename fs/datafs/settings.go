@@ -57,15 +57,16 @@ func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Co
 	for _, c := range commands {
 		text = fmt.Appendf(text, "# %s %s\n", c.Name, c.Usage)
 	}
-	var own, effective file.Settings
-	stat := func(ino file.Ino) (file.Attr, error) { return f.cfg.Service.Stat(ctx, ino, 0) }
-	for a, err := range file.Climb(dir, stat) {
-		if err != nil && dc.KindOf(err) != dc.Stale {
-			return nil, err
-		}
-		if effective = effective.Inherit(a.Settings); a.Ino == dir {
+	var own file.Settings
+	effective, err := file.Effective(dir, func(ino file.Ino) (file.Attr, error) {
+		a, err := f.cfg.Service.Stat(ctx, ino, 0)
+		if ino == dir {
 			own = a.Settings
 		}
+		return a, err
+	})
+	if err != nil && dc.KindOf(err) != dc.Stale {
+		return nil, err
 	}
 	for _, s := range settings {
 		prefix, lines := "", s.show(own)

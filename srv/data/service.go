@@ -289,6 +289,8 @@ func frees(c *command.DataCommand) bool {
 		return true
 	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true
+	case *command.DataCommand_Configure, *command.DataCommand_Relayout: // fewer copies, or a shorter time in the trash
+		return true
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
 	case *command.DataCommand_SnapshotList, *command.DataCommand_Pin, *command.DataCommand_DropVersions:

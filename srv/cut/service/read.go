@@ -164,7 +164,8 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		}
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
-	if err != nil && req.Block.Optional && ctx.Err() == nil {
+	lost := dc.KindOf(err) == dc.NotFound || dc.KindOf(err) == dc.Corrupt
+	if err != nil && req.Block.Optional && (lost || c.outOfReach(ctx, req, nodes)) {
 		return &cutpb.ReadBlockReply{}, nil
 	} else if err != nil {
 		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "cannot read block %s (%w); bring back the nodes that "+

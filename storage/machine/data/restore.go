@@ -1,8 +1,6 @@
 package data
 
 import (
-	"errors"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/storage"
@@ -12,19 +10,16 @@ import (
 
 // Restore prepares the state of a backup for a new cluster. All blocks are now on one node, no old node has garbage to
 // delete, and no mount has locks or delegations. It calls check for each block and fails with its first error.
-// It passes over dc.Corrupt for a block with fewer copies than the default, which a backup may lack.
 // Unfinished moves and changes between groups are left to the first leader.
-func Restore(e *edit.Editor, node dc.NodeID, check func(id file.BlockID, sizeBytes int) error) {
+func Restore(e *edit.Editor, node dc.NodeID, check func(file.Location) error) {
 	e.Each(prefix(key(kindBlock, 0)), func(tx storage.Tx, k, value []byte) {
 		row := &command.DataBlock{}
 		decode("block", value, row)
 		id, err := file.ParseBlockID(k[prefixBytes:])
 		if err == nil {
-			err = check(id, int(row.Size))
+			err = check(holding(id, row).Location)
 		}
-		if !errors.Is(err, dc.Corrupt) || !blockLayout(row).Reduced() {
-			e.Fail(err)
-		}
+		e.Fail(err)
 		row.Nodes = []uint64{uint64(node)}
 		tx.Set(k, encode(row))
 	})
