@@ -112,8 +112,10 @@ func fullQuotaAllowsNoGrowth(t *testing.T, a, _ string) {
 	wantErr(t, err, unix.EDQUOT)
 	wantContent(t, a+"/q/f", content+strings.Repeat("\x00", quotaBytes))
 	check(t, unix.Ftruncate(fd, 20_000))
-	_, err = unix.CopyFileRange(fd, new(int64), open(t, a+"/q/copy", unix.O_RDWR, 0), nil, 1<<30, 0)
-	check(t, err)
+	for to, n := open(t, a+"/q/copy", unix.O_RDWR, 0), 1; n > 0; {
+		n, err = unix.CopyFileRange(fd, nil, to, nil, 1<<30, 0)
+		check(t, err)
+	}
 	check(t, os.Rename(a+"/q/copy", a+"/q/g"))
 	wantUsage(t, a+"/q", 2, 40_000)
 	check(t, os.Remove(a+"/q/g"))
