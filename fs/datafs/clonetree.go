@@ -44,7 +44,7 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	var room reservation
 	defer func() { room.releaseCounted(ctx) }()
 	c.Admit = func(size file.Amount) (err error) {
-		room, err = f.reserveIn(ctx, dir, size)
+		room, err = f.reserveClone(ctx, dir, size)
 		return err
 	}
 	return service.CloneTree(synth.WithinGrants(ctx), c)

@@ -44,6 +44,16 @@ func (f *FS) reserveIn(ctx context.Context, dir file.Ino, need file.Amount) (res
 	return f.reserve(ctx, dir, quotas, need)
 }
 
+// reserveClone is reserveIn for a clone, which first waits for an earlier one to be counted.
+func (f *FS) reserveClone(ctx context.Context, dir file.Ino, need file.Amount) (reservation, error) {
+	if quotas, _ := f.quotasOf(ctx, dir); len(quotas) > 0 {
+		wait, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		defer cancel()
+		_ = f.awaitCounted(wait, quotas...) // otherwise it goes by what has been counted
+	}
+	return f.reserveIn(ctx, dir, need)
+}
+
 // makeInQuota is Service.Make within the quotas. A file without a name counts as a file once it is linked.
 func (f *FS) makeInQuota(ctx context.Context, m file.Make) (a file.Attr, existed bool, err error) {
 	if !m.Nameless {
@@ -74,7 +84,7 @@ func (n *inode) attr() file.Attr {
 func (n *inode) growth(off, length int64) (file.Quotas, int64) {
 	if !n.dirtySince(0) { // it may have been open for long; otherwise the next commit brings a new quota
 		if a, left := n.fs.cfg.Service.Leased(n.ino); left > 0 {
-			if last := n.attr(); a.Quotas != last.Quotas || a.Version != last.Version {
+			if last := n.attr(); a.Quotas != last.Quotas || a.Quotas != "" && a.Version != last.Version {
 				n.saw(a)
 			}
 		}

@@ -105,7 +105,7 @@ func (q *quotaTallier) Run(ctx context.Context) (_ file.Tally, err error) {
 		return file.Tally{}, err
 	}
 	u := q.usage
-	if u.Counting || u.Removing || u.Silent || u.Limit == (file.Amount{}) {
+	if u.Counting || u.Removing || u.Limit == (file.Amount{}) {
 		return q.Tallier.Run(ctx)
 	}
 	u.Sum.Add(file.Tally{Files: 1, Dirs: 1})

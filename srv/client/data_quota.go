@@ -12,22 +12,22 @@ import (
 const quotaTimeout, silentQuotaTimeout = 3 * time.Second, 250 * time.Millisecond
 
 // QuotaUsage asks every group about a directory's quota. last is the previous result, if any. The group of the inode
-// near must answer, and at first that of the directory. Any other that is silent counts as it did in last.
+// near must answer, and the first time all must. Any other that is silent counts as it did in last.
 func (d *Data) QuotaUsage(ctx context.Context, dir, near file.Ino, last file.QuotaUsage) (file.QuotaUsage, error) {
-	timeout, home, nearby := quotaTimeout, d.GroupOf(dir.Slot()), d.GroupOf(near.Slot())
+	timeout, nearby := quotaTimeout, d.GroupOf(near.Slot())
 	if last.Silent {
 		timeout = silentQuotaTimeout
 	}
 	var answers [file.MaxGroups]*dcpb.DataQuotaReply
 	var silent [file.MaxGroups]bool
-	d.places.atLeast(max(home, nearby) + 1)
+	d.places.atLeast(nearby + 1)
 	err := d.eachKnown(func(g *dataGroup) error {
 		ask := func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 			answers[g.number], err = s.Quota(ctx, &dcpb.DataStatRequest{Header: h, Ino: uint64(dir)})
 			d.places.atLeast(int(answers[g.number].GetGroups()))
 			return err
 		}
-		if g.number == nearby || g.number == home && last.Slots == nil {
+		if g.number == nearby || last.Slots == nil {
 			return g.query(ctx, ask)
 		}
 		attempt, cancel := context.WithTimeout(ctx, timeout)

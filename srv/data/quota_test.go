@@ -92,3 +92,22 @@ func TestQuotasSurviveACrashAtEveryStep(t *testing.T) {
 		})
 	}
 }
+
+func TestQuotaNeverTakesASilentGroupForEmpty(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := treeOf(t, datatest.New(t, 3, datatest.Groups(groups)), 2)
+		apart(x)
+		x.must(x.limit("."))
+		x.must(x.quotaAgrees(file.Root))
+		last, err := x.d.QuotaUsage(x.ctx(), file.Root, file.Root, file.QuotaUsage{})
+		x.must(err)
+		x.c.Groups[1].Resign()
+		defer x.c.Groups[1].Lead()
+		if u, err := x.d.QuotaUsage(x.ctx(), file.Root, file.Root, last); err != nil || u.Sum != last.Sum || !u.Silent {
+			t.Errorf("got %+v, %v; want the sums of %+v", u, err, last)
+		}
+		if u, err := x.d.QuotaUsage(x.ctx(), file.Root, file.Root, file.QuotaUsage{}); err == nil {
+			t.Errorf("without earlier figures it counts %+v", u)
+		}
+	})
+}
