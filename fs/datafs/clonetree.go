@@ -41,6 +41,10 @@ func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
 	if err := f.publishDirty(bounded); err != nil {
 		return err
 	}
+	first, err := f.reserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
+	if first.release(); err != nil {
+		return err
+	}
 	var room reservation
 	defer func() { room.releaseCounted(ctx) }()
 	c.Admit = func(size file.Amount) (err error) {

@@ -13,7 +13,6 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/replica"
-	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -55,7 +54,7 @@ func (s *Service) CloneTree(ctx context.Context, q *dcpb.DataCloneTreeRequest) (
 	if c.Version, err = s.version(c); err != nil {
 		return nil, err
 	}
-	res, err := s.across(ctx, r, q.Header, c, rpc.RequestID(q.Header))
+	res, err := s.withRoom(ctx, r, q.Header, c)
 	if err != nil {
 		return nil, err
 	}

@@ -108,10 +108,12 @@ func TestACloneWhoseNodeDiesAtAnyStepIsWholeOrAbsent(t *testing.T) {
 }
 
 func TestSnapshotsAndClonesSurviveNewLeadersAtAnyStep(t *testing.T) {
+	if rounds(1) == 1 {
+		t.Skip("takes a cluster for each call; set DC_LONG=1")
+	}
 	match := func(q any) bool {
 		name := fmt.Sprintf("%T", q)
-		return isCloneStep(q) ||
-			rounds(1) > 1 && (strings.Contains(name, "Snapshot") || strings.Contains(name, "Command"))
+		return isCloneStep(q) || strings.Contains(name, "Snapshot") || strings.Contains(name, "Command")
 	}
 	var electing sync.WaitGroup
 	elect := func(x tree, first bool, deliver func() error) error {

@@ -23,11 +23,11 @@ func (o *operation) configure(c *command.DataConfigure) (*command.DataResult, er
 		return nil, err
 	}
 	quotas := QuotasOf(dir)
-	o.listSchedule(dir, c.Settings)
 	dir.Settings = changedSettings(dir.Settings, c.Settings)
 	if err := o.updateTrash(dir); err != nil {
 		return nil, err
 	}
+	o.listSchedule(dir, c.Settings)
 	o.configureLayout(dir, c.Settings)
 	o.configureQuota(dir, c.Settings, quotas)
 	dir.Ctime = o.now
