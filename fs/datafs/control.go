@@ -128,10 +128,7 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
-	if ctx, err = f.discarding(ctx, dir, dir); err != nil {
-		return err
-	}
-	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
+	gone, err := f.unlinkTree(ctx, dir, name)
 	f.lostName(gone)
 	return err
 }

@@ -155,6 +155,23 @@ func (f *FS) unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) 
 	return gone, err
 }
 
+// unlinkTree removes a name of any kind, into the trash if there is one. The kernel is then shown a directory's new
+// place: rename(2) fails with ESTALE if it is the first to find a directory under another parent.
+func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error) {
+	if ctx, err = f.discarding(ctx, dir, dir); err != nil {
+		return 0, err
+	}
+	var top file.Attr
+	if f.trash.seen.Load() {
+		top, _ = f.cfg.Service.Lookup(ctx, dir, name) // RemoveTree reports what is wrong
+	}
+	gone, err = f.cfg.Service.RemoveTree(ctx, dir, name)
+	if moves, ok := f.cfg.Service.(Moves); ok && err == nil && top.IsDir() && !f.guest && f.kernel.knows(top.Ino) {
+		f.followMove(f.asNode(ctx), moves, top.Ino)
+	}
+	return gone, err
+}
+
 // reassemble follows `rm -rf` of a directory that has a trash. The directory is now in a trash further up, and its files
 // in its own. They are moved back into it, so that one mv restores the tree. What is not reached in time stays safe.
 func (f *FS) reassemble(ctx context.Context, ino file.Ino) error {

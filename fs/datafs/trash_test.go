@@ -29,7 +29,7 @@ var trashScripts = []struct{ name, script string }{
 	{"rm -rf comes back without earlier removals", `project p; touch p/src/lock; rm p/src/lock; was=$(describe p)
 		rm -rf p; is "$(ls -A $B)" ""; mv $B/.dc/trash/p $B; is "$(describe p)" "$was"; ls .dc/trash/p@*/src/lock`},
 	{"remove-tree", `project d/p; was=$(describe d/p); echo remove-tree p > d/.dc/ctl
-		mv $B/d/.dc/trash/d/p $B/d; is "$(describe d/p)" "$was"`},
+		mv d/.dc/trash/d/p d; is "$(describe $B/d/p)" "$was"`},
 	{"replaced files", `for i in 1 2 3; do echo $i > new; mv new f; done; is "$(cat $B/.dc/trash/f* | xargs)" "2 1"
 		ls .dc/trash; mv .dc/trash/f f; is "$(cat f .dc/trash/* | xargs)" "2 1 3"`},
 	{"restoring over files", `mkdir d; echo old | tee d/{a,b}; rm d/*; echo new | tee d/{a,b}; mv .dc/trash/d/* d

@@ -154,9 +154,13 @@ func (s *Service) Unlink(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.
 
 // RemoveTree removes a name; what is below it is left to [Service.prune].
 func (s *Service) RemoveTree(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.DataAttrReply, error) {
-	return s.change(ctx, "remove-tree", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Unlink{Unlink: &command.DataUnlink{
-		Parent: q.Parent, Name: q.Name, Tree: true,
-	}}, Discard: data.DiscardCommand(q.Discard.Discard())})
+	op := &command.DataCommand_Unlink{Unlink: &command.DataUnlink{Parent: q.Parent, Name: q.Name, Tree: true}}
+	c := &command.DataCommand{Op: op, Discard: data.DiscardCommand(q.Discard.Discard())}
+	out, err := s.change(ctx, "remove-tree", q.Header, q.Now, c)
+	if top := out.GetAttr(); top.GetMode()&file.TypeMask == file.Dir && top.Nlink > 0 && top.Parent != 0 { // in a trash
+		s.leases(dc.GroupID(q.Header.GetGroup())).AnnounceMove(file.Ino(top.Ino), nil)
+	}
+	return out, err
 }
 
 // Rename moves a name.
