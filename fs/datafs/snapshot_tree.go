@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,6 +29,7 @@ type snapshotFS struct {
 
 	mu    sync.Mutex
 	nodes map[uint64]*snapshotNode // until the kernel forgets them
+	names map[snapshotName]snapshotEntry
 	files map[uint64]*snapshotHandle
 	dirs  map[uint64]*dirHandle
 }
@@ -147,27 +147,13 @@ func (s *snapshotFS) on(
 
 func (s *snapshotFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	return s.on(cancel, h, func(ctx context.Context, dir *snapshotNode) error {
-		if dir.snapshot != 0 {
-			a, err := s.service.InSnapshot(dir.snapshot).Lookup(ctx, dir.ino, name)
-			if err == nil {
-				s.enter(dir.snapshot, a, h.NodeId, out)
-				out.SetEntryTimeout(snapshotTTL)
-			}
-			return err
-		}
-		found, err := s.service.FindSnapshot(ctx, dir.ino, name)
+		e, err := s.find(ctx, dir.snapshotFile, name)
 		if err != nil {
 			return err
 		}
-		root := snapshotFile{found.ID, dir.ino}
-		var a file.Attr
-		if n := s.node(root.number()); n != nil && n.snapshotFile == root { // every path into the snapshot comes here
-			a = n.attr
-			a.Ino = root.ino
-		} else if a, err = s.service.InSnapshot(found.ID).Stat(ctx, root.ino); err != nil {
-			return err
+		if s.enter(e.snapshot, e.attr, h.NodeId, out); dir.snapshot != 0 {
+			out.SetEntryTimeout(snapshotTTL)
 		}
-		s.enter(found.ID, a, h.NodeId, out)
 		return nil
 	})
 }
@@ -257,7 +243,7 @@ func (s *snapshotFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	if err == nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		err = d.read(ctx, snapshotLister{s.service, n.snapshotFile}, in.Offset, out)
+		err = d.read(ctx, snapshotLister{s, n.snapshotFile}, in.Offset, out)
 	}
 	return s.fs.status(ctx, err)
 }
@@ -266,27 +252,4 @@ func (s *snapshotFS) ReleaseDir(in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.dirs, in.Fh)
-}
-
-// A snapshotLister lists one directory, with the inode numbers that the kernel sees.
-type snapshotLister struct {
-	service Snapshotter
-	dir     snapshotFile
-}
-
-func (l snapshotLister) List(ctx context.Context, _ file.Ino, after string, limit int) (page []file.Entry, err error) {
-	if id := l.dir.snapshot; id != 0 {
-		page, err = l.service.InSnapshot(id).List(ctx, l.dir.ino, after, limit)
-		for i, e := range page {
-			page[i].Attr.Ino = file.Ino(snapshotFile{id, e.Attr.Ino}.number())
-		}
-		return page, err
-	}
-	all, err := l.service.Snapshots(ctx, l.dir.ino)
-	all = slices.DeleteFunc(all, func(s file.Snapshot) bool { return s.Name <= after })
-	for _, s := range all[:min(len(all), limit)] {
-		number := snapshotFile{s.ID, s.Root}.number()
-		page = append(page, file.Entry{Name: s.Name, Attr: file.Attr{Ino: file.Ino(number), Mode: file.Dir}})
-	}
-	return page, err
 }

@@ -113,7 +113,7 @@ func (o *operation) putSnapshotList(list *command.DataSnapshotList) {
 	o.tx.Set(listHeadKey(), encode(head))
 }
 
-// pin notes in a directory whether it has snapshots. No attribute changes, so leases stay.
+// pin notes in a directory whether it has snapshots. Its new version tells mounts that their names may have changed.
 func (o *operation) pin(c *command.DataPin) (*command.DataResult, error) {
 	dir, err := liveDir(o.tx, "snapshot", file.Ino(c.Ino))
 	if err != nil {
@@ -124,7 +124,8 @@ func (o *operation) pin(c *command.DataPin) (*command.DataResult, error) {
 	}
 	if c.Revision > dir.SnapshotsRevision {
 		dir.Snapshots, dir.SnapshotsRevision = c.Pinned, c.Revision
-		o.tx.Set(inodeKey(inoOf(dir)), encode(dir))
+		dir.Version++
+		o.put(dir)
 	}
 	return &command.DataResult{}, nil
 }
