@@ -153,3 +153,19 @@ func TestAFileOfASnapshotIsJudgedByItsOldModesAndItsRootsPath(t *testing.T) {
 		}
 	}
 }
+
+func TestASnapshotLeavesASilentNodeItsDelegation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := treeOf(t, datatest.New(t, 2, datatest.Groups(1)), 2)
+		x.run("mkdir held", "mkdir other")
+		const id = 7
+		q := &dcpb.DataDelegateRequest{Id: id, Begin: true, Inos: []uint64{uint64(x.ino("held"))}}
+		_, err := x.d.Delegate(x.ctx(), 0, q)
+		x.must(err)
+		x.snapshotOf("other", "s")
+		time.Sleep(time.Minute)
+		if _, recalled, err := x.d.KeepDelegation(x.ctx(), 0, id, true); err != nil || !recalled {
+			t.Errorf("the node comes back: %v, recalled %v; want it asked for its changes", err, recalled)
+		}
+	})
+}

@@ -2,11 +2,10 @@ package data
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -69,31 +68,39 @@ func (s *Service) SnapshotStep(
 	return out, err
 }
 
-// recallLive has the nodes commit their write-back logs. It passes over a silent node, whose log a recall would
+// recallLive has the nodes commit their write-back logs. It passes over a silent node, whose log a revocation would
 // discard although it may belong to another tree. It fails if the group has no quorum, before any group is held.
 func (s *Service) recallLive(ctx context.Context, r replica.Replica, t *term) error {
 	var all data.Delegations
 	if err := r.View(ctx, func(rd storage.Reader) error { all = data.LoadDelegations(rd); return nil }); err != nil {
 		return err
 	}
-	var recalls errgroup.Group
-	for _, d := range all {
-		recalls.Go(func() error {
-			for wait := (backoff{}); ; {
-				switch silent := t.holders.silentFor(d.Id); {
-				case silent <= 2*recallPoll:
-					return s.recallDelegation(ctx, r, d, 0)
-				case silent > file.DelegationTTL:
-					return nil
-				case wait.pause(ctx, "") != nil:
-					return dc.Errorf(dc.Unavailable, "snapshot", "",
-						"waiting for node %s to write back its changes: %w", dc.NodeID(d.Node), ctx.Err())
-				}
-			}
+	for wait := (backoff{}); len(all) > 0; {
+		live, err := delegationsOf(r)
+		if err != nil {
+			return err
+		}
+		all = slices.DeleteFunc(all, func(d *command.DataDelegation) bool {
+			return live.Find(d.Id) == nil || t.holders.silentFor(d.Id) > file.DelegationTTL
 		})
+		if t.holders.ask(all); len(all) > 0 && wait.pause(ctx, "") != nil {
+			return dc.Errorf(dc.Unavailable, "snapshot", "",
+				"waiting for node %s to write back its changes: %w", dc.NodeID(all[0].Node), ctx.Err())
+		}
 	}
-	return recalls.Wait()
+	return nil
 }
+
+// ask recalls delegations without setting their nodes a time limit.
+func (hs *holders) ask(all data.Delegations) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	for _, d := range all {
+		hs.holderLocked(d.Id).ask()
+	}
+}
+
+func (h *holder) ask() { h.asked.Do(func() { close(h.recall) }) }
 
 func (hs *holders) silentFor(id uint64) time.Duration {
 	hs.mu.Lock()

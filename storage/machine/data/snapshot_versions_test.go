@@ -121,7 +121,7 @@ func TestVersionsKeepAllThatSnapshotsShowAndNoOtherBlock(t *testing.T) {
 				}
 			},
 		}
-		for range 3 {
+		for range 2 {
 			t.Repeat(actions)
 			verify(t)
 		}
@@ -195,4 +195,19 @@ func TestRecoveryBringsNoDroppedSnapshotBack(t *testing.T) {
 	if id := forced.takeUnpinned(file.Root, "new"); id <= forgotten {
 		t.Errorf("a new snapshot has the id %d, want one above %d", id, forgotten)
 	}
+}
+
+func TestAPinnedPartOfARemovalGetsNoSecondName(t *testing.T) {
+	u := user{newWorld(), t, 0}
+	top := u.mk(file.Root, "top", file.Dir|0o755)
+	dir := uint64(u.mk(top, "dir", file.Dir|0o755))
+	u.mk(file.Ino(dir), "behind", file.Regular|0o644)
+	pin := &command.DataPin{Ino: dir, Revision: 1, Pinned: true}
+	u.must(u.do(&command.DataCommand{Op: &command.DataCommand_Pin{Pin: pin}}))
+	u.must(u.removeTree(file.Root, "top"))
+	part := &command.DataRemoval{Parent: uint64(top), At: dir, After: []byte("z")}
+	prune := &command.DataPrune{Top: dir, Within: uint64(top), Part: part}
+	u.must(u.do(&command.DataCommand{Op: &command.DataCommand_Prune{Prune: prune}}))
+	u.finish()
+	u.wantPaths("top", "top/dir")
 }

@@ -146,7 +146,7 @@ func (p *pruner) walk() *command.DataResult {
 			p.orphan(p.dir)
 			p.put(p.dir)
 			return &command.DataResult{}
-		case p.row.Refused || p.dir.Snapshots:
+		case p.row.Refused || p.dir.Snapshots && !p.part:
 			p.putBack()
 			return answer(p.dir)
 		default: // names were made behind the walk, by processes that are in the tree
