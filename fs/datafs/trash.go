@@ -18,16 +18,11 @@ import (
 const (
 	removalPause = 30 * time.Second // after so long, a process's removals go into a new entry
 	maxRemovers  = 4096
-	// A node that has never seen a trash waits so long for another group, and only briefly soon after a failure.
-	trashTimeout      = 3 * time.Second
-	trashRetryTimeout = 50 * time.Millisecond
-	trashUnanswered   = 5 * time.Second
 )
 
 // trashUse is what a node knows about the use of trashes (docs/design/trash.md).
 type trashUse struct {
-	seen       atomic.Bool  // some directory has one
-	unanswered atomic.Int64 // when another group last failed to answer, Unix nanoseconds
+	seen atomic.Bool // some directory has one
 
 	mu       sync.Mutex
 	removers map[removerKey]remover
@@ -65,34 +60,13 @@ func (u *trashUse) remover(ctx context.Context) remover {
 	return r
 }
 
-// A groupFinder is a [Service] that has several groups. client.Data is one.
-type groupFinder interface{ GroupOf(slot uint16) int }
-
-// statAbove reads ino on the way up from dir. It returns the zero Attr if the climb is to end without a trash. Another
-// group without a leader must neither make removals final, nor stop them in a cluster that uses no trash.
-func (f *FS) statAbove(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
-	if a, left := f.cfg.Service.Leased(ino); left > 0 {
-		return a, nil
+// statAbove reads a directory that may set a trash. It returns the zero Attr for one that is gone.
+func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
+	a, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if err != nil && dc.KindOf(err) == dc.Stale {
+		return file.Attr{}, nil
 	}
-	attempt := ctx
-	g, ok := f.cfg.Service.(groupFinder)
-	if ok && !f.trash.seen.Load() && g.GroupOf(ino.Slot()) != g.GroupOf(dir.Slot()) {
-		timeout := trashTimeout
-		if time.Since(time.Unix(0, f.trash.unanswered.Load())) < trashUnanswered {
-			timeout = trashRetryTimeout
-		}
-		var cancel context.CancelFunc
-		attempt, cancel = context.WithTimeout(ctx, timeout)
-		defer cancel()
-	}
-	a, err := f.cfg.Service.Stat(attempt, ino, 0)
-	switch kind := dc.KindOf(err); {
-	case kind == dc.Unavailable && attempt != ctx && ctx.Err() == nil:
-		f.trash.unanswered.Store(time.Now().UnixNano())
-	case kind != dc.Stale:
-		return a, err
-	}
-	return file.Attr{}, nil
+	return a, err
 }
 
 // discardIn finds out where the names of dir go when they are removed. It leaves out the remover.
@@ -100,7 +74,7 @@ func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, _ err
 	decided := false
 	stat := func(ino file.Ino) (file.Attr, error) {
 		if !decided {
-			return f.statAbove(ctx, dir, ino)
+			return f.statAbove(ctx, ino)
 		}
 		if a, left := f.cfg.Service.Leased(ino); left > 0 { // the tree may lie in a trash, which is not worth a wait
 			return a, nil

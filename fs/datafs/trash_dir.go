@@ -47,7 +47,7 @@ func (l trashLink) Key() string { return l.key }
 
 func (l trashLink) Attr(ctx context.Context) (synth.Attr, error) {
 	up := 0
-	stat := func(ino file.Ino) (file.Attr, error) { return l.fs.statAbove(ctx, l.dir, ino) }
+	stat := func(ino file.Ino) (file.Attr, error) { return l.fs.statAbove(ctx, ino) }
 	for a, err := range file.Climb(l.dir, stat) {
 		switch up++; {
 		case err != nil:

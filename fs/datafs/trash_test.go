@@ -45,7 +45,8 @@ var trashScripts = []struct{ name, script string }{
 	{"privacy", `[ $UID = 0 ] || exit 0; mkdir -p d/in; echo 1 | tee d/in/{early,late} own; chmod 600 own
 		perl -e 'unlink "d/in/early", "own"; chmod 0700, "d"; unlink "d/in/late"'; cd $B
 		bob cat .dc/trash/d@*/in/early; fails bob ls .dc/trash/d/in; fails bob cat .dc/trash/own
-		fails bob rm -f .dc/trash/own; bob ls .dc/trash; chmod 711 $OLDPWD; fails bob ls .dc/trash`},
+		fails bob rm -f .dc/trash/own; bob ls .dc/trash; chmod 711 $OLDPWD; fails bob ls .dc/trash
+		chmod 755 .; fails bob ls .dc/trash; rm -r .dc/trash/*; chmod 775 .; bob ls .dc/trash`},
 }
 
 func TestTrash(t *testing.T) {

@@ -291,6 +291,8 @@ func frees(c *command.DataCommand) bool {
 		return true
 	case *command.DataCommand_Configure, *command.DataCommand_Relayout: // fewer copies, or a shorter time in the trash
 		return true
+	case *command.DataCommand_Rename: // or the trash would be emptied to make room for a restore
+		return c.Discard.GetRestoring()
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
 	case *command.DataCommand_SnapshotList, *command.DataCommand_Pin, *command.DataCommand_DropVersions:

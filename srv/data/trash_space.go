@@ -41,8 +41,10 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 		size = min(4*k.roundBytes, maxRoundBytes)
 	}
 	var entries []*command.DataExpire
+	clock := k.r.Clock()
 	err := k.r.Local(func(rd storage.Reader) error {
-		deleting := len(data.Removals(rd, 0, 1)) > 0 || len(data.Orphans(rd, 0, sweepPage)) == sweepPage
+		tree, _ := data.NextRemoval(rd, 0, clock)
+		deleting := tree != 0 || len(data.Orphans(rd, 0, sweepPage)) == sweepPage
 		if !deleting || !lately(longestRound, state.emptied.Load()) {
 			entries = oldestOfSize(rd, size)
 		}

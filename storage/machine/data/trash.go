@@ -45,6 +45,18 @@ func copyPermissions(to, from *command.DataInode) {
 	to.Mode, to.Uid, to.Gid, to.Acl = from.Mode, from.Uid, from.Gid, from.Acl
 }
 
+// narrowPermissions gives a trash the owner of dir, and leaves others only what both allow. Its entries may have been
+// removed in order to share the rest.
+func narrowPermissions(trash, dir *command.DataInode) {
+	const groupAndOthers = 0o077
+	both := trash.Mode & dir.Mode & groupAndOthers
+	if trash.Gid != dir.Gid || len(trash.Acl)+len(dir.Acl) > 0 {
+		both = 0
+	}
+	trash.Mode = dir.Mode&^groupAndOthers | both | trash.Mode&modeSticky
+	trash.Uid, trash.Gid, trash.Acl = dir.Uid, dir.Gid, nil
+}
+
 func samePermissions(a, b *command.DataInode) bool {
 	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid && bytes.Equal(a.Acl, b.Acl)
 }
@@ -72,7 +84,11 @@ func (o *operation) updateTrash(dir *command.DataInode) error {
 	if age > 0 {
 		trash.TrashAgeNs = age
 	}
-	copyPermissions(trash, dir)
+	if empty(o.tx, inoOf(trash)) {
+		copyPermissions(trash, dir)
+	} else if !samePermissions(trash, dir) {
+		narrowPermissions(trash, dir)
+	}
 	o.put(trash)
 	return nil
 }
