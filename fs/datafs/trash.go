@@ -146,7 +146,7 @@ func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone fi
 	return gone, err
 }
 
-// reassemble follows `rm -rf` of a directory that has a trash. The directory is now in a trash further up, and its files
+// reassemble follows `rm -rf` of a directory that has a trash. That is now in a trash further up, and its files
 // in its own. They are moved back into it, so that one mv restores the tree. What is not reached in time stays safe.
 func (f *FS) reassemble(ctx context.Context, ino file.Ino) error {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)

@@ -116,10 +116,11 @@ func TestTrashInRandomHistories(t *testing.T) {
 			case 6, 7:
 				_, _ = u.discard(d, dir, name)
 			default:
-				_, _ = u.try(&command.DataCommand{Discard: d, Op: &command.DataCommand_Rename{Rename: &command.DataRename{
+				c := &command.DataRename{
 					Parent: uint64(dirs.Draw(t, "from")), Name: []byte(names.Draw(t, "old name")),
 					NewParent: uint64(dir), NewName: []byte(name),
-				}}})
+				}
+				_, _ = u.try(&command.DataCommand{Discard: d, Op: &command.DataCommand_Rename{Rename: c}})
 			}
 			for ino, was := range links {
 				if in := u.inode(ino); !isDir(in) && in.Nlink < was && (dir == file.Root || links[dir] > 0) {
