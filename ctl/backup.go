@@ -47,8 +47,8 @@ func backupCommands() []*Command {
 		{
 			Noun: "backup", Verb: "prune", Args: "DEST --keep N", Short: "remove all but the newest backups",
 			Long: "Removes the older backups, and the files that only they or failed runs need. It removes " +
-				"nothing if the newest backup is incomplete. It needs neither a cluster nor a private key.\n" +
-				destinationHelp,
+				"nothing if the newest backup is incomplete, and keeps all since the last one that lacks no block. " +
+				"It needs neither a cluster nor a private key.\n" + destinationHelp,
 			Example: "dcctl backup prune /mnt/backups/dc --keep 7",
 			Flags: func(fs *flag.FlagSet) any {
 				o := new(pruneOptions)

@@ -41,3 +41,18 @@ func TestAnOptionalBlockIsLeftOutUntilItCanBeRead(t *testing.T) {
 	f.must(f.compare(m.ID, f.cluster))
 	f.mustVerify()
 }
+
+func TestPruningKeepsTheLastBackupThatLacksNoBlock(t *testing.T) {
+	f := newFixture(t, false)
+	lost := f.addBlocks(3, 1000)[1]
+	f.create()
+	whole, _ := f.create()
+	f.cfg.Full = true
+	_, err := f.createFrom(withoutBlock{f.cluster, lost})
+	f.must(err)
+	pruned, err := f.prune(1)
+	if f.must(err); pruned.Kept != 2 {
+		t.Errorf("%d backups are kept, want the newest and the last one with all blocks", pruned.Kept)
+	}
+	f.must(f.compare(whole.ID, f.cluster))
+}
