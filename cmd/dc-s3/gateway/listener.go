@@ -1,10 +1,12 @@
 package gateway
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -27,17 +29,23 @@ func Listen(ctx context.Context, address string) (net.Listener, error) {
 	return config.Listen(ctx, "tcp", address)
 }
 
-// An idleListener's connections end when they make no progress. A deadline for a whole request would limit its size.
-type idleListener struct{ net.Listener }
+type listener struct {
+	net.Listener
+	tls *tls.Config // nil for plain HTTP
+}
 
-func (l idleListener) Accept() (net.Conn, error) {
+func (l listener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
+	} else if l.tls == nil {
+		return idleConn{c}, nil
 	}
-	return idleConn{c}, nil
+	below := &batchedConn{Conn: idleConn{c}}
+	return tlsConn{tls.Server(below, l.tls), below}, nil
 }
 
+// An idleConn ends when it makes no progress. A deadline for a whole request would limit its size.
 type idleConn struct{ net.Conn }
 
 func (c idleConn) Read(p []byte) (int, error) {
@@ -47,6 +55,48 @@ func (c idleConn) Read(p []byte) (int, error) {
 
 func (c idleConn) Write(p []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(idleTimeout))
+	return c.Conn.Write(p)
+}
+
+// A tlsConn sends the records of a write in few system calls. crypto/tls makes one for every 16 KiB.
+type tlsConn struct {
+	*tls.Conn
+	below *batchedConn
+}
+
+var batches = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 128<<10) }}
+
+func (c tlsConn) Write(p []byte) (int, error) {
+	if err := c.Handshake(); err != nil { // its messages must not wait in a batch
+		return 0, err
+	}
+	batch := batches.Get().(*bufio.Writer)
+	defer batches.Put(batch)
+	batch.Reset(c.below.Conn)
+	c.below.use(batch)
+	n, err := c.Conn.Write(p)
+	c.below.use(nil)
+	return n, cmp.Or(err, batch.Flush())
+}
+
+type batchedConn struct {
+	net.Conn
+	mu    sync.Mutex // a Close on another goroutine also writes
+	batch *bufio.Writer
+}
+
+func (c *batchedConn) use(batch *bufio.Writer) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.batch = batch
+}
+
+func (c *batchedConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.batch != nil {
+		return c.batch.Write(p)
+	}
 	return c.Conn.Write(p)
 }
 

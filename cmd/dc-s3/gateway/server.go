@@ -69,9 +69,7 @@ func New(cfg Config) (*Server, error) {
 
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	if l = (idleListener{l}); s.tls != nil {
-		l = tls.NewListener(l, s.tls)
-	}
+	l = listener{l, s.tls}
 	ended := make(chan error, 1)
 	go func() { ended <- s.app.Listener(l, fiber.ListenConfig{DisableStartupMessage: true}) }()
 	select {
