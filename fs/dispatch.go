@@ -37,7 +37,9 @@ func (d *dispatch) of(id uint64) fuse.RawFileSystem {
 		return d.synth
 	}
 	if data, ok := d.data.(controlFinder); ok {
-		return data.ServerOf(id)
+		if snapshots, ok := data.SnapshotServer(id); ok {
+			return snapshots
+		}
 	}
 	return d.data
 }
@@ -88,7 +90,7 @@ type controlFinder interface {
 	LookupControl(
 		cancel <-chan struct{}, h *fuse.InHeader, key, name string, out *fuse.EntryOut,
 	) (_ fuse.Status, answered bool)
-	ServerOf(id uint64) fuse.RawFileSystem
+	SnapshotServer(id uint64) (fuse.RawFileSystem, bool)
 }
 
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {

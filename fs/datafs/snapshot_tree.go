@@ -66,12 +66,9 @@ func newSnapshotFS(f *FS) *snapshotFS {
 	}
 }
 
-// ServerOf gives the server of one of its node ids: f itself, or that of the snapshots.
-func (f *FS) ServerOf(id uint64) fuse.RawFileSystem {
-	if id&snapshotBit != 0 {
-		return f.snapshots
-	}
-	return f
+// SnapshotServer gives the server of the snapshots, and tells whether a node id is one of theirs.
+func (f *FS) SnapshotServer(id uint64) (fuse.RawFileSystem, bool) {
+	return f.snapshots, id&snapshotBit != 0
 }
 
 // lookupTop answers the lookup of the .dc/snapshots of dir.
