@@ -25,8 +25,6 @@ import (
 	"missingos/srv/dcpb"
 )
 
-const exitMissingBlocks = exitError(3)
-
 type createOptions struct {
 	pruneOptions
 	recipients []string
@@ -42,7 +40,6 @@ func backupCreateCommand() *Command {
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients.",
-		Exits: ", 3 the backup lacks blocks of trees with fewer than three copies",
 		Example: "dcctl backup create /mnt/backups/dc\n" +
 			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
 		Flags: func(fs *flag.FlagSet) any {
@@ -154,10 +151,7 @@ func (o *createOptions) create(
 		result.Pruned = &pruned
 	}
 	result.Seconds = float64(time.Since(started).Milliseconds()) / 1000
-	if err := printCreated(env, result); err != nil || m.MissingBlocks == 0 {
-		return err
-	}
-	return exitMissingBlocks
+	return printCreated(env, result)
 }
 
 func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {

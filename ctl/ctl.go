@@ -68,7 +68,7 @@ func Commands() []*Command {
 		certCommands(), backupCommands(), doctorCommands(),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(),
-		[]*Command{mapCommand()}, s3Commands(), procCommands(),
+		[]*Command{mapCommand()}, procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), debugCommands(), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)

@@ -25,12 +25,10 @@ func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSyst
 }
 
 func (s *shared) view(door *synth.Door) *FS {
-	f := &FS{
+	return &FS{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, kernel: newKernelCache(s.cfg.Service),
 		handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
-	f.snapshots = newSnapshotFS(f)
-	return f
 }
 
 // leave gives the flags of those handles for writing of which nothing is lost.

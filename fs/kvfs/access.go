@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -37,7 +36,7 @@ func door(t client.Descriptor, right uint32) synth.Attr {
 func current(ctx context.Context, s Store, t client.Descriptor) (client.Descriptor, error) {
 	now, err := s.Table(ctx, t.Name)
 	if errors.Is(err, dc.NotFound) || err == nil && now.ID != t.ID {
-		return safeguard.Renamed(ctx, safeguards(s), t)
+		return t, nil
 	}
 	return now, err
 }

@@ -161,11 +161,9 @@ func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (ow
 func attrOf(a *dcpb.DataAttr) file.Attr {
 	return file.Attr{
 		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
-		Layout: file.Layout(a.GetLayout()),
-		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
-		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(), Quotas: file.NewQuotas(a.GetQuotas()),
+		Size: a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
-		Settings: a.GetSettings().Settings(),
+		Settings: settingsOf(a.GetSettings()),
 	}
 }
 
@@ -395,7 +393,6 @@ type removal func(dcpb.DataClient, context.Context, *dcpb.DataUnlinkRequest, ...
 
 func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
 	q := &dcpb.DataUnlinkRequest{Parent: uint64(dir), Name: []byte(name), Dir: rmdir, Now: d.now()}
-	q.Discard = dcpb.NewDataDiscard(file.DiscardOf(ctx))
 	own, out, err := d.change(ctx, inos, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return call(s, ctx, q)
@@ -408,7 +405,6 @@ func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir fi
 func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32) (gone file.Ino, err error) {
 	q := &dcpb.DataRenameRequest{
 		Parent: uint64(dir), Name: []byte(name), NewParent: uint64(newDir), NewName: []byte(newName), Flags: flags, Now: d.now(),
-		Discard: dcpb.NewDataDiscard(file.DiscardOf(ctx)),
 	}
 	moved, replaced := d.cacheOf(dir).named(dir, name), d.cacheOf(newDir).named(newDir, newName)
 	inos := []file.Ino{dir, newDir, moved, replaced}

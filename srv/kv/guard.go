@@ -185,9 +185,6 @@ func (s *Service) checkConfigure(ctx context.Context, c *guard.Call, r *dcpb.KVC
 	if err != nil {
 		return err
 	}
-	if r.Settings.GetSafeguards().OnlyQuota() && s.cfg.Auth.Administers(c.Who, rowname.Path(t.name, "")) {
-		return nil
-	}
 	return t.owner()
 }
 

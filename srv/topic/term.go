@@ -11,7 +11,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
-	"missingos/srv/sharedquota"
 	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -35,7 +34,6 @@ type term struct {
 	streams atomic.Int64
 	dirs    *shortlease.Dirs
 	ends    shortlease.Table // of partitions, by topic
-	quotas  sharedquota.Meter
 
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
@@ -209,9 +207,7 @@ func (t *term) await(ctx context.Context, b bell, sign <-chan time.Time) (rung b
 
 // propose replicates the topic and operation of c.
 func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCommand) (*command.TopicResult, error) {
-	body, err := proto.Marshal(&command.TopicCommand{
-		Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op, Quotas: c.Quotas,
-	})
+	body, err := proto.Marshal(&command.TopicCommand{Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op})
 	if err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", "", "encode: %w", err)
 	}

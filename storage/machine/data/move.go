@@ -163,7 +163,7 @@ func (o *operation) takeRows(c *command.DataArrive) {
 // replaceRow writes a row of a slot that the group has not. Block rows and sums count all rows that a group stores, whosever they are.
 func (o *operation) replaceRow(r *command.DataRow) {
 	o.blocks.moved = true
-	if kind := r.Key[prefixBytes-1]; kind == kindExtent || kind == kindInode || kind == kindVersion {
+	if kind := r.Key[prefixBytes-1]; kind == kindExtent || kind == kindInode {
 		if old, ok := o.tx.Get(r.Key); ok {
 			o.countRow(r.Key, old, -1)
 		}
@@ -175,10 +175,8 @@ func (o *operation) replaceRow(r *command.DataRow) {
 }
 
 func (o *operation) countRow(k, v []byte, by int32) {
-	if e, ok := extentIn(k, v); ok {
-		o.blocks.countExtent(o.tx, e, by)
-	}
-	if k[prefixBytes-1] != kindInode {
+	if k[prefixBytes-1] == kindExtent {
+		o.blocks.count(o.tx, loadExtent(k, v).block, by)
 		return
 	}
 	var in command.DataInode
@@ -240,8 +238,8 @@ func Parcel(rd storage.Reader, keys []string) (_ *command.DataArrive, n int) {
 			continue
 		}
 		v, ok := rd.Get(k)
-		if e, is := extentIn(k, v); ok && is {
-			locate(e.block)
+		if ok && k[prefixBytes-1] == kindExtent {
+			locate(loadExtent(k, v).block)
 		}
 		p.Rows = append(p.Rows, &command.DataRow{Key: k, Value: v, Deleted: !ok})
 		size += len(k) + len(v)

@@ -112,8 +112,7 @@ func Held(rd storage.Reader, id file.BlockID) (Holding, bool) {
 }
 
 func holding(id file.BlockID, row *command.DataBlock) Holding {
-	l := file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row), Layout: blockLayout(row)}
-	return Holding{Location: l, Refs: int(row.Refs)}
+	return Holding{Location: file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row)}, Refs: int(row.Refs)}
 }
 
 func nodesOf(row *command.DataBlock) (nodes []dc.NodeID) {

@@ -97,8 +97,6 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.Invalid, op, "", "this is data/%d, not data/%d", o.share.GetNumber(), c.Number)
 	case c.Planned && c.Number == 0 && c.Groups > o.share.GetGroups() && (PlannerOff(o.tx) || o.share.GetDirs() == file.SpreadNone):
 		return nil, dc.Errorf(dc.Conflict, op, "", "meanwhile the planner was turned off, or no directories are to be spread")
-	case c.Groups > o.share.GetGroups() && c.SnapshotRevision != LoadCatalog(o.tx).Revision:
-		return nil, dc.Errorf(dc.Again, op, "", "meanwhile a snapshot was taken or dropped")
 	case !o.share.Spread():
 		o.share = Share{&command.DataShare{Number: c.Number}}
 	}
@@ -136,10 +134,8 @@ func Borrows(c *command.DataCommand) bool {
 	switch c.Op.(type) {
 	case *command.DataCommand_Make, *command.DataCommand_Link, *command.DataCommand_Unlink, *command.DataCommand_Rename, *command.DataCommand_Prune:
 		return true
-	case *command.DataCommand_Relayout:
-		return true
 	}
-	return c.GetExpire() != nil || c.GetCloneTree() != nil
+	return false
 }
 
 // anchors gives the inodes that c must find in the group itself.
@@ -151,12 +147,6 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.SetAttr.Ino}
 	case *command.DataCommand_Configure:
 		return []uint64{op.Configure.Ino}
-	case *command.DataCommand_Expire:
-		return []uint64{op.Expire.Trash}
-	case *command.DataCommand_Pin:
-		return []uint64{op.Pin.Ino}
-	case *command.DataCommand_Relayout:
-		return []uint64{op.Relayout.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:
@@ -169,8 +159,6 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.RemoveXattr.Ino}
 	case *command.DataCommand_Clone:
 		return []uint64{op.Clone.To, op.Clone.From}
-	case *command.DataCommand_CloneTree:
-		return cloneAnchors(op.CloneTree)
 	case *command.DataCommand_Prune:
 		return []uint64{op.Prune.Top}
 	}

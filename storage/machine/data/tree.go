@@ -75,10 +75,7 @@ func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
 		return &command.DataResult{}, nil
 	}
 	decode("removal", b, p.row)
-	if p.row.HeldUntilMs > 0 && p.row.HeldUntilMs > o.tx.Clock() { // a clone has renewed it meanwhile
-		return &command.DataResult{}, nil
-	}
-	o.who, p.row.HeldUntilMs = p.row.Caller, 0
+	o.who = p.row.Caller
 	res := p.step()
 	if res.More {
 		o.tx.Set(removalKey(p.top), encode(p.row))
@@ -140,13 +137,12 @@ func (p *pruner) walk() *command.DataResult {
 			p.leave()
 		case p.part && (p.row.Refused || empty(p.tx, p.top)):
 			return &command.DataResult{}
-		case empty(p.tx, p.top) && !p.dir.Snapshots:
-			p.changes.ended(p.dir)
+		case empty(p.tx, p.top):
 			p.dir.Nlink = 0
 			p.orphan(p.dir)
 			p.put(p.dir)
 			return &command.DataResult{}
-		case p.row.Refused || p.dir.Snapshots && !p.part:
+		case p.row.Refused:
 			p.putBack()
 			return answer(p.dir)
 		default: // names were made behind the walk, by processes that are in the tree
@@ -221,12 +217,10 @@ func (p *pruner) leave() {
 }
 
 func (p *pruner) remove(name []byte, in *command.DataInode) {
-	if in.Snapshots || mayRemove("", p.dir, in, p.who) != nil {
+	if mayRemove("", p.dir, in, p.who) != nil {
 		p.row.Refused = true
 		return
 	}
-	p.changes.removed(p.dir, name, in)
-	p.leaveQuotas(p.dir, name, in)
 	p.tx.Delete(dentryKey(inoOf(p.dir), name))
 	p.lose(p.dir, name, in, &command.DataResult{})
 	p.touch(p.dir)
@@ -236,7 +230,7 @@ func (p *pruner) remove(name []byte, in *command.DataInode) {
 // putBack gives what is left of the tree its name again, as `rm -rf` would have left it.
 func (p *pruner) putBack() {
 	home, err := liveDir(p.tx, "", file.Ino(p.row.Parent))
-	if err != nil || IsTrash(home) || inoOf(topOf(p.tx, home)) != file.Root {
+	if err != nil || inoOf(topOf(p.tx, home)) != file.Root {
 		home = p.lostAndFound()
 	}
 	p.adopt(home, p.dir.Name, p.dir)
@@ -257,7 +251,6 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 	}
 	in.Parent, in.Name, in.Ctime = dir.Ino, name, o.now
 	o.enter(dir, name, in)
-	o.changes.adopted(dir, name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)

@@ -2,7 +2,6 @@ package kv
 
 import (
 	"bytes"
-	"cmp"
 
 	"missingos/srv/dc"
 	"missingos/storage/command"
@@ -14,10 +13,10 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 	if err := s.writable(op, c.From, c.To); err != nil {
 		return nil, err
 	}
-	from, before := s.row(c.From), s.Record.Bytes
+	from := s.row(c.From)
 	if from == nil || from.Dir {
 		if s.isDir(c.From) {
-			return &command.KVResult{}, cmp.Or(s.renameDir(c), s.checkStaged(op, before))
+			return &command.KVResult{}, s.renameDir(c)
 		}
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.From), "")
 	}
@@ -31,7 +30,7 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 		}
 		s.keepParent(c.From)
 	}
-	return &command.KVResult{Row: without(from)}, s.checkStaged(op, before)
+	return &command.KVResult{Row: without(from)}, nil
 }
 
 // freeForRow makes sure that a row can get the new name.

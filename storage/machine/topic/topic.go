@@ -2,7 +2,6 @@ package topic
 
 import (
 	"iter"
-	"maps"
 	"slices"
 
 	"missingos/srv/dc"
@@ -13,15 +12,6 @@ import (
 
 // State reads a topic; one that nobody has used has the default settings. dc.NotFound if it was dropped.
 func State(rd storage.Reader, topic uint64) (*command.TopicState, error) {
-	st, err := Stored(rd, topic)
-	if err == nil && st.Settings.Safeguards.InTrash() {
-		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
-	}
-	return st, err
-}
-
-// Stored is [State], but also reads a topic that is in the trash.
-func Stored(rd storage.Reader, topic uint64) (*command.TopicState, error) {
 	if _, dropped := rd.Get(key(rowDropped, topic)); dropped {
 		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
 	}
@@ -67,13 +57,13 @@ func Tended(set *command.TopicSettings) bool {
 	return set.GetRetentionMs() > 0 || set.GetRetentionBytes() > 0 || set.GetCompactMs() > 0
 }
 
-// TendedTopics yields the topics for which [Tended] holds, and those in the trash.
+// TendedTopics yields the topics for which [Tended] holds.
 func TendedTopics(rd storage.Reader) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
 		for k, v := range rd.Scan(under(key(rowTopic))) {
 			st := &command.TopicState{}
 			decode(v, st)
-			if id, _ := splitKey(k); (Tended(st.Settings) || st.Settings.GetSafeguards().InTrash()) && !yield(id) {
+			if id, _ := splitKey(k); Tended(st.Settings) && !yield(id) {
 				return
 			}
 		}
@@ -114,22 +104,13 @@ func (s *step) storeTopic(topic uint64, st *command.TopicState) {
 }
 
 func (s *step) set(c *command.TopicSet) error {
-	st, err := s.state(s.topic)
+	st, err := State(s, s.topic)
+	if err == nil && !s.parcel {
+		err = s.checkSettings(st.Settings, c.Settings)
+	}
 	if err != nil {
 		return err
 	}
-	if !s.parcel {
-		if err := s.checkSettings(st.Settings, c.Settings); err != nil {
-			return err
-		}
-		c.Settings.Safeguards = st.Settings.Safeguards
-	}
-	s.storeSettings(st, c)
-	return nil
-}
-
-// storeSettings replaces the settings here, and has the topic's other groups do so.
-func (s *step) storeSettings(st *command.TopicState, c *command.TopicSet) {
 	for _, g := range s.others(c.Settings) {
 		news := &command.TopicSet{Settings: c.Settings}
 		if !slices.Contains(st.Settings.Groups, g) {
@@ -153,6 +134,7 @@ func (s *step) storeSettings(st *command.TopicState, c *command.TopicSet) {
 		s.schedule(st.ChangedMs+life, key(rowTopic, s.topic))
 	}
 	s.storeTopic(s.topic, st)
+	return nil
 }
 
 func (s *step) checkSettings(old, set *command.TopicSettings) error {
@@ -179,36 +161,28 @@ func (s *step) checkSettings(old, set *command.TopicSettings) error {
 
 // drop does not ask whether outboxes have room: it comes once, and makes room.
 func (s *step) drop(topic uint64, onlyIfEmpty bool) error {
-	st, err := s.state(topic)
+	st, err := State(s, topic)
 	if err != nil {
 		return err
 	}
+	var partitions []Partition
 	messages := uint64(0)
-	for _, p := range Partitions(s, topic) {
-		messages += p.Messages() + p.Delayed
+	for _, v := range s.Scan(under(key(rowPartition, topic))) {
+		var p Partition
+		p.fields().take(v)
+		partitions, messages = append(partitions, p), messages+p.Messages()+p.Delayed
 	}
+	others := s.others(st.Settings)
 	switch {
-	case onlyIfEmpty && len(s.others(st.Settings)) > 0:
+	case onlyIfEmpty && len(others) > 0:
 		return dc.Errorf(dc.NotEmpty, "", "", "the topic has partitions in several groups, which cannot be found empty at one moment; echo drop > .dc/ctl removes it")
 	case onlyIfEmpty && (messages > 0 || st.ConsumerGroups > 0):
 		return dc.Errorf(dc.NotEmpty, "", "", "the topic has %d messages and %d consumer groups; echo drop > .dc/ctl removes it with them", messages, st.ConsumerGroups)
-	case st.Settings.Safeguards.UsesTrash() && !s.parcel:
-		s.topic = topic // a tick names none
-		s.storeSafeguards(st, st.Settings.Safeguards.Trashed(s.Clock()))
-	default:
-		s.destroy(topic, st)
 	}
-	return nil
-}
-
-// destroy deletes a topic for good.
-func (s *step) destroy(topic uint64, st *command.TopicState) {
-	for _, g := range s.others(st.Settings) {
+	for _, g := range others {
 		s.post(g, &command.TopicCommand{Topic: topic, Op: &command.TopicCommand_Drop{Drop: &command.TopicDrop{}}})
 	}
-	partitions := Partitions(s, topic)
-	for _, n := range slices.Sorted(maps.Keys(partitions)) {
-		p := partitions[n]
+	for _, p := range partitions {
 		s.discardLog(&p.Head)
 		s.discardLog(&p.Clean)
 		s.discardLog(&p.draft)
@@ -222,4 +196,5 @@ func (s *step) destroy(topic uint64, st *command.TopicState) {
 	s.Delete(key(rowTopic, topic))
 	s.Set(key(rowDropped, topic), nil)
 	s.Emit(Changed{topic})
+	return nil
 }

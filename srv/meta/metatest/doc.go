@@ -1,2 +1,0 @@
-// Package metatest stands in for the meta group in tests of tables and topics.
-package metatest
