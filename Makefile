@@ -15,6 +15,9 @@ VERSION ?= 0.12.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)
+# The S3 endpoint is a module of its own.
+S3 := $(GO) -C cmd/dc-s3
+S3_BUILD := $(S3) build -ldflags '-s -w -X main.version=$(VERSION)'
 # The architectures of `make package`, and where `make install` puts the files.
 ARCHS ?= amd64 arm64
 PREFIX ?= /usr/local
@@ -63,8 +66,9 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 deps-mount:
 	@tests/tools/deps mount
 
-build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
+build: ## bin/dcd, bin/dcctl, bin/dc-shim and bin/dc-s3, static, with version and commit
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+	$(S3_BUILD) -o '$(CURDIR)/bin/' .
 
 # The manual and the completion scripts, which are made from the help of the programs.
 share: build
@@ -85,6 +89,7 @@ uninstall: ## remove them again; the settings file and the node's data stay
 package: share ## dist/*.deb, *.rpm and *.tar.gz for each of ARCHS
 	set -e; for arch in $(ARCHS); do \
 		GOOS=linux GOARCH=$$arch $(GO) build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/...; \
+		GOOS=linux GOARCH=$$arch $(S3_BUILD) -o '$(CURDIR)'/bin/linux-$$arch/ .; \
 		GO='$(GO)' $(PACKAGING)/package $$arch $(VERSION); \
 	done
 
@@ -112,6 +117,7 @@ test-script:
 
 test-packages:
 	$(TEST) -timeout 20m $$($(GO) list ./... | grep -v '/tests/script$$')
+	cd cmd/dc-s3 && $(TEST) ./gateway
 
 race: deps ## the tests of the core packages under the race detector
 	CGO_ENABLED=1 $(TEST) -race -short -timeout 20m -skip '$(RACE_SKIP)' \
@@ -136,6 +142,7 @@ long-packages:
 	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS), \
 		$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
+	cd cmd/dc-s3 && $(LONG_TEST) ./gateway
 	tests/software/run bin
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
@@ -145,6 +152,8 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
+	$(S3) vet ./...
+	staticcheck=$$($(TOOL) -n staticcheck) && cd cmd/dc-s3 && $$staticcheck ./...
 	$(TEST) ./tests/arch ./tests/docs
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz

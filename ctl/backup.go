@@ -47,8 +47,8 @@ func backupCommands() []*Command {
 		{
 			Noun: "backup", Verb: "prune", Args: "DEST --keep N", Short: "remove all but the newest backups",
 			Long: "Removes the older backups, and the files that only they or failed runs need. It removes " +
-				"nothing if the newest backup is incomplete. It needs neither a cluster nor a private key.\n" +
-				destinationHelp,
+				"nothing if the newest backup is incomplete, and keeps all since the last one that lacks no block. " +
+				"It needs neither a cluster nor a private key.\n" + destinationHelp,
 			Example: "dcctl backup prune /mnt/backups/dc --keep 7",
 			Flags: func(fs *flag.FlagSet) any {
 				o := new(pruneOptions)
@@ -92,10 +92,14 @@ type listedBackup struct {
 	StoredBytes  int64     `json:"stored_bytes"`
 	WrittenBytes int64     `json:"written_bytes"`
 	Problem      string    `json:"problem,omitempty"`
+
+	MissingBlocks int64 `json:"missing_blocks,omitzero"`
 }
 
 func describeBackup(m *backup.Manifest, encrypted bool) listedBackup {
-	return listedBackup{m.ID, m.Time, m.Cluster, encrypted, m.Bytes(), m.StoredBytes(), m.WrittenBytes, ""}
+	return listedBackup{
+		m.ID, m.Time, m.Cluster, encrypted, m.Bytes(), m.StoredBytes(), m.WrittenBytes, "", m.MissingBlocks,
+	}
 }
 
 func runBackupList(ctx context.Context, env *Env, _ any, args []string) error {
@@ -114,6 +118,8 @@ func runBackupList(ctx context.Context, env *Env, _ any, args []string) error {
 		if problem != nil {
 			b.Problem, state = problem.Error(), "DAMAGED"
 			firstProblem = cmp.Or(firstProblem, fmt.Errorf("backup %s cannot be restored: %w", m.ID, problem))
+		} else if m.MissingBlocks > 0 {
+			state = fmt.Sprintf("lacks %d blocks", m.MissingBlocks)
 		}
 		if b.Encrypted {
 			encrypted = "yes"
@@ -175,7 +181,9 @@ func runBackupVerify(ctx context.Context, env *Env, opts any, args []string) err
 
 func printVerdicts(env *Env, report backup.Report) {
 	for _, v := range report.Backups {
-		if v.Problem == "" {
+		if v.Problem == "" && v.MissingBlocks > 0 {
+			fmt.Fprintf(env.Stdout, "%s  lacks %d blocks that could not be read\n", v.ID, v.MissingBlocks)
+		} else if v.Problem == "" {
 			fmt.Fprintf(env.Stdout, "%s  ok\n", v.ID)
 		} else {
 			fmt.Fprintf(env.Stdout, "%s  DAMAGED  %s\n", v.ID, v.Problem)

@@ -25,6 +25,8 @@ import (
 	"missingos/srv/dcpb"
 )
 
+const exitMissingBlocks = exitError(3)
+
 type createOptions struct {
 	pruneOptions
 	recipients []string
@@ -40,6 +42,7 @@ func backupCreateCommand() *Command {
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients.",
+		Exits: ", 3 the backup lacks blocks of trees with fewer than three copies",
 		Example: "dcctl backup create /mnt/backups/dc\n" +
 			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
 		Flags: func(fs *flag.FlagSet) any {
@@ -151,7 +154,10 @@ func (o *createOptions) create(
 		result.Pruned = &pruned
 	}
 	result.Seconds = float64(time.Since(started).Milliseconds()) / 1000
-	return printCreated(env, result)
+	if err := printCreated(env, result); err != nil || m.MissingBlocks == 0 {
+		return err
+	}
+	return exitMissingBlocks
 }
 
 func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {

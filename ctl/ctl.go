@@ -68,7 +68,7 @@ func Commands() []*Command {
 		certCommands(), backupCommands(), doctorCommands(),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(),
-		[]*Command{mapCommand()}, procCommands(),
+		[]*Command{mapCommand()}, s3Commands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), debugCommands(), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)

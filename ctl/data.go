@@ -59,9 +59,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 func few(st *dcpb.DataCareReply) uint64 {
 	n := uint64(0)
 	for _, c := range st.Copies {
-		if uint64(c.Copies) < st.Wanted {
-			n += c.Blocks
-		}
+		n += c.Few(st.Wanted)
 	}
 	return n
 }
@@ -76,8 +74,10 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	}
 	// What is wrong in the groups that have counted is told while others have not.
 	for _, c := range st.Copies {
-		if uint64(c.Copies) < st.Wanted {
+		if few := c.Few(st.Wanted); few == c.Blocks {
 			fmt.Fprintf(t, "with %d copies\t%d, too few\n", c.Copies, c.Blocks)
+		} else if few > 0 {
+			fmt.Fprintf(t, "with %d copies\t%d, too few for %d\n", c.Copies, c.Blocks, few)
 		} else if st.CountedMs != 0 {
 			fmt.Fprintf(t, "with %d copies\t%d\n", c.Copies, c.Blocks)
 		}

@@ -36,6 +36,11 @@ func (d *dispatch) of(id uint64) fuse.RawFileSystem {
 	if d.data == nil || id == synth.RootID || id&synth.IDBit != 0 {
 		return d.synth
 	}
+	if data, ok := d.data.(controlFinder); ok {
+		if snapshots, ok := data.SnapshotServer(id); ok {
+			return snapshots
+		}
+	}
 	return d.data
 }
 
@@ -80,9 +85,22 @@ func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 	return st
 }
 
+// A controlFinder leads from a synthetic .dc back into the cluster filesystem, or into one of its snapshots.
+type controlFinder interface {
+	LookupControl(
+		cancel <-chan struct{}, h *fuse.InHeader, key, name string, out *fuse.EntryOut,
+	) (_ fuse.Status, answered bool)
+	SnapshotServer(id uint64) (fuse.RawFileSystem, bool)
+}
+
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if name == ".dc" && d.control != nil && d.of(h.NodeId) == d.data {
 		return d.synth.Enter(cancel, h, d.control(h.NodeId), out)
+	}
+	if data, ok := d.data.(controlFinder); ok && (name == "trash" || name == "snapshots") {
+		if st, answered := data.LookupControl(cancel, h, d.synth.Key(h.NodeId), name, out); answered {
+			return st
+		}
 	}
 	if h.NodeId != synth.RootID || name != dataName || d.data == nil {
 		return instead(d.of(h.NodeId).Lookup(cancel, h, name, out), fuse.EIO)
@@ -381,11 +399,16 @@ func (d *dispatch) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Statu
 // StatFs is the cluster filesystem's everywhere, so that `df /dc` tells something.
 func (d *dispatch) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(h))
+	if d.synth.QuotaStatFs(cancel, h, out) {
+		return fuse.OK
+	}
 	if d.data == nil {
 		return d.synth.StatFs(cancel, h, out)
 	}
 	in := *h
-	in.NodeId = DataRoot
+	if d.of(h.NodeId) != d.data {
+		in.NodeId = DataRoot
+	}
 	if st := d.data.StatFs(cancel, &in, out); st != fuse.ENOSYS {
 		return st
 	}

@@ -109,6 +109,10 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		fmt.Fprintf(stderr, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
 			strings.Join(result.StoppedJobs, " "))
 	}
+	if result.MissingBlocks > 0 {
+		fmt.Fprintf(stderr, "the backup lacks %d blocks of trees with fewer than three replicas; "+
+			"\"dcctl data check\" names their files\n", result.MissingBlocks)
+	}
 	reportRestoredAuth(stderr, result)
 	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
 		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)

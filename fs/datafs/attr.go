@@ -27,6 +27,8 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if st != fuse.OK {
 		return st
 	}
+	f.trash.note(a)
+	f.quotas.note(a)
 	if keeps && a.IsDir() {
 		a.Mtime = f.kernel.checkListing(a)
 	}
@@ -236,6 +238,9 @@ func (f *FS) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOu
 	*out = fuse.StatfsOut{
 		Blocks: uint64(sp.Total) / blockBytes, Bfree: uint64(sp.Free) / blockBytes, Bavail: uint64(sp.Free) / blockBytes,
 		Files: uint64(sp.Inodes) + inodesLeft, Ffree: inodesLeft, Bsize: blockBytes, Frsize: blockBytes, NameLen: nameMax,
+	}
+	if refused == nil {
+		f.showQuotas(ctx, file.Ino(h.NodeId), out)
 	}
 	return fuse.OK
 }

@@ -271,7 +271,9 @@ func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p fil
 	}
 	who, _ := dc.PrincipalOf(ctx)
 	ch.reader = who.Identity()
+	snapshot := file.SnapshotOf(ctx)
 	return func(ctx context.Context) {
+		ctx = file.WithSnapshot(ctx, snapshot)
 		c.fetch(file.WithOffset(dc.WithPrincipal(ctx, who), p.Off), ch, ino, p.Nodes)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
@@ -16,11 +17,16 @@ import (
 	"missingos/srv/dc/file"
 )
 
+// controlKey is the format of the key of a directory's .dc.
+const controlKey = "data/%d/.dc"
+
 // Control is the hidden .dc of a directory. Hand it to fs.Mount as Config.DataControl.
 func (f *FS) Control(node uint64) synth.Dir {
-	dir, key := file.Ino(node), fmt.Sprintf("data/%d/.dc", node)
+	dir, key := file.Ino(node), fmt.Sprintf(controlKey, node)
 	children := []synth.Named{
 		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
+		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
+		{Name: snapshotsName, Node: synth.Static(key + "/" + snapshotsName)}, // to be listed; see LookupControl
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
 	}
 	if dir == file.Root {
@@ -31,7 +37,25 @@ func (f *FS) Control(node uint64) synth.Dir {
 		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
 		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
 	}
-	return synth.Static(key, children...)
+	trash := trashLink{key + "/" + trashName, f, dir}
+	return controlDir{synth.Static(key, append(children, synth.Named{Name: trashName, Node: trash})...), trash}
+}
+
+// LookupControl answers a lookup in the synthetic directory with a key, if that is a .dc and the name leads back here.
+func (f *FS) LookupControl(
+	cancel <-chan struct{}, h *fuse.InHeader, key, name string, out *fuse.EntryOut,
+) (_ fuse.Status, answered bool) {
+	var dir file.Ino
+	if _, err := fmt.Sscanf(key, controlKey+"\n", &dir); err != nil {
+		return fuse.OK, false
+	}
+	switch name {
+	case trashName:
+		return f.lookupTrash(cancel, h, dir, out)
+	case snapshotsName:
+		return f.snapshots.lookupTop(cancel, h, dir, out), true
+	}
+	return fuse.OK, false
 }
 
 // caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
@@ -50,6 +74,9 @@ type ctlFile struct {
 	dir file.Ino
 }
 
+// Parallel keeps a long clone from holding up the other users of the file in the kernel.
+func (ctlFile) Parallel() bool { return true }
+
 // Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	who := c.fs.caller(ctx)
@@ -61,40 +88,65 @@ func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
 }
 
-var unbuilt = []string{"clone", "compress", "quota", "replicas", "snapshot"}
+// An action is a command of a directory's ctl file that is not a setting. Its ctx names the user who opened the file.
+type action struct {
+	name, usage string
+	do          func(f *FS, ctx context.Context, dir file.Ino, args []string) error
+}
+
+func actions() []action {
+	return []action{
+		{"clone", "SRC NAME", (*FS).cloneTree},
+		{"remove-tree", "NAME", (*FS).removeTree},
+		{"snapshot", "NAME", (*FS).takeSnapshot},
+		{"drop-snapshot", "NAME", (*FS).dropSnapshot},
+	}
+}
 
 func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
-	commands := []synth.Command{{
-		Name: "remove-tree", Usage: "NAME",
-		Do: func(ctx context.Context, args []string) error {
-			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)
-		},
-	}, {
-		Name: "writeback", Usage: "on|off",
-		Do: func(ctx context.Context, args []string) error {
-			return f.setWriteback(dc.WithPrincipal(ctx, who), dir, args)
-		},
-	}}
+	all := actions()
+	for _, s := range settings {
+		all = append(all, action{s.name, s.usage, s.set})
+	}
+	commands := make([]synth.Command, len(all))
+	for i, a := range all {
+		commands[i] = synth.Command{Name: a.name, Usage: a.usage, Do: func(ctx context.Context, args []string) error {
+			return a.do(f, dc.WithPrincipal(ctx, who), dir, args)
+		}}
+	}
 	return synth.Ctl(key, synth.CtlSpec{
-		Path: ".dc/ctl", WholeLines: true, Unbuilt: unbuilt, Commands: commands,
+		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone",
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
 	})
 }
 
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
-	if len(args) != 1 { // "my files" must not remove "my"
-		return dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
-	}
-	name, err := url.PathUnescape(args[0])
+	name, err := oneName(args)
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
+		return err
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
-	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
+	gone, err := f.unlinkTree(ctx, dir, name)
 	f.lostName(gone)
 	return err
+}
+
+// oneName decodes the only argument of a command.
+func oneName(args []string) (string, error) {
+	if len(args) != 1 { // "my files" must not remove "my"
+		return "", dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
+	}
+	return unescapeName(args[0])
+}
+
+func unescapeName(word string) (string, error) {
+	name, err := url.PathUnescape(word)
+	if err != nil {
+		return "", dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
+	}
+	return name, nil
 }
 
 // sums tells of all groups together what statfs does, and whether that is as of now.

@@ -16,10 +16,16 @@ const (
 	firstOff = 2   // "." and ".." come before the entries
 )
 
+// A lister gives the pages of a directory.
+type lister interface {
+	List(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error)
+}
+
 // A dirHandle is an open directory. It holds one page of entries, and the meaning of the offsets that it gave out.
 type dirHandle struct {
 	ino     file.Ino
 	parent  file.Ino
+	root    bool // it is the root directory, live or in a snapshot
 	by      *opener
 	listing *listing // nil: the handle bypasses the kernel's cache
 
@@ -42,7 +48,7 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
+	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by, root: c.Attr.Ino == file.Root}
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	who, _ := dc.PrincipalOf(ctx)
 	checked := f.restricted(who) || who.Via != nil && who.Via.Login != 0 // at each READDIR
@@ -92,7 +98,7 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.
-func (d *dirHandle) read(ctx context.Context, names Names, off uint64, out *fuse.DirEntryList) error {
+func (d *dirHandle) read(ctx context.Context, names lister, off uint64, out *fuse.DirEntryList) error {
 	if off == 0 && !out.AddDirEntry(fuse.DirEntry{Name: ".", Ino: uint64(d.ino), Mode: file.Dir, Off: 1}) {
 		return nil
 	}
@@ -141,7 +147,7 @@ func (d *dirHandle) nameAt(i int) string {
 
 // seek goes to an offset. One that this handle does not remember is reached by counting entries from the nearest one
 // that it does, so an offset from another descriptor works as long as the directory has not changed.
-func (d *dirHandle) seek(ctx context.Context, names Names, off uint64) error {
+func (d *dirHandle) seek(ctx context.Context, names lister, off uint64) error {
 	from, at := d.positions.nearest(off)
 	d.start(from)
 	for ; ; at++ {
@@ -159,7 +165,7 @@ func (d *dirHandle) seek(ctx context.Context, names Names, off uint64) error {
 
 // fill fetches until two entries are held or there are no more: the offset that goes with an entry names the one
 // after it. A directory that has been removed has no entries.
-func (d *dirHandle) fill(ctx context.Context, names Names) error {
+func (d *dirHandle) fill(ctx context.Context, names lister) error {
 	for after := ""; d.more && len(d.held) < 2; {
 		if len(d.held) > 0 {
 			after = max(after, d.held[0].Name)
@@ -167,14 +173,14 @@ func (d *dirHandle) fill(ctx context.Context, names Names) error {
 			after = max(after, nameBefore(d.from))
 		}
 		page, err := names.List(ctx, d.ino, after, dirPage)
-		if err != nil && dc.KindOf(err) != dc.Stale {
+		if err != nil && (dc.KindOf(err) != dc.Stale || d.ino&snapshotBit != 0) { // a dropped snapshot is not empty
 			return err
 		}
 		if d.more = len(page) == dirPage; d.more {
 			after = page[dirPage-1].Name
 		}
 		for _, e := range page {
-			if e.Name >= d.from && (d.ino != file.Root || e.Name != file.JobsDir) {
+			if e.Name >= d.from && (!d.root || e.Name != file.JobsDir) {
 				d.held = append(d.held, e)
 			}
 		}

@@ -50,7 +50,7 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 			n.fs.cfg.Service.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{e.where})
 		}
 	}
-	if e.where, err = n.fs.cfg.Service.WriteBlock(ctx, n.ino, data); err != nil {
+	if e.where, err = n.fs.cfg.Service.WriteBlock(n.withLayout(ctx), n.ino, data); err != nil {
 		discard() // the flush tries for itself, and tells why not
 	}
 	close(e.done)
@@ -81,9 +81,9 @@ func (n *inode) writeBlock(ctx context.Context, data []byte, durable bool) (file
 		return e.where, nil
 	}
 	if durable {
-		return n.fs.cfg.Service.WriteDurable(ctx, n.ino, data)
+		return n.fs.cfg.Service.WriteDurable(n.withLayout(ctx), n.ino, data)
 	}
-	return n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
+	return n.fs.cfg.Service.WriteBlock(n.withLayout(ctx), n.ino, data)
 }
 
 // claim waits until the block is written, and tells whether it is the caller's to commit or discard.
@@ -98,4 +98,22 @@ func (e *early) claim(ctx context.Context) bool {
 	}
 	close(e.taken)
 	return true
+}
+
+// layoutTimeout is how long a writer waits to hear that fewer copies than the default are still enough.
+const layoutTimeout = time.Second
+
+// withLayout has blocks written in the file's layout. If that is outdated, the leader corrects their number of copies
+// after the commit. That is too late for a file that has just left a tree with fewer copies, so then it asks.
+func (n *inode) withLayout(ctx context.Context) context.Context {
+	n.mu.Lock()
+	layout := n.last.Layout
+	n.mu.Unlock()
+	if layout.Reduced() {
+		asking, cancel := context.WithTimeout(ctx, layoutTimeout)
+		defer cancel()
+		a, _ := n.fs.cfg.Service.Stat(asking, n.ino, 0) // without an answer it is the default
+		layout = a.Layout
+	}
+	return file.WithLayout(ctx, layout)
 }

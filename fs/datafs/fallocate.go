@@ -30,6 +30,12 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if off < 0 || end < off || end > file.MaxFileBytes {
 		return fuse.Status(unix.EFBIG)
 	}
+	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE == 0 { // the caller wants to know whether the bytes would fit
+		room, err := h.inode.reserveRange(ctx, off, end-off)
+		if room.release(); err != nil {
+			return f.status(ctx, err)
+		}
+	}
 	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
 		return f.status(ctx, err)
 	}

@@ -143,7 +143,7 @@ func (f *FS) makeOpen(
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return nil, a, false, err
 	}
-	a, existed, err = f.cfg.Service.Make(ctx, m)
+	a, existed, err = f.makeInQuota(ctx, m)
 	by.opened(a.Ino)
 	return by, a, existed, err
 }
@@ -336,6 +336,12 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if in.Offset > file.MaxFileBytes || in.Offset+uint64(len(data)) > file.MaxFileBytes {
 		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
 	}
+	room, length, err := h.inode.reserveWrite(ctx, in, int64(len(data)))
+	if err != nil {
+		return 0, f.status(ctx, err)
+	}
+	defer room.release()
+	data = data[:length]
 	if err := h.write(ctx, in, data); err != nil {
 		return 0, f.status(ctx, err)
 	}

@@ -56,6 +56,8 @@ type FS struct {
 	keeps  atomic.Bool // its kernel is made promises
 	kernel *kernelCache
 
+	snapshots *snapshotFS
+
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
 
@@ -65,6 +67,8 @@ type FS struct {
 
 // shared is what all connections of a node have in common.
 type shared struct {
+	watches watchCount
+
 	cfg        Config
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims
@@ -78,6 +82,8 @@ type shared struct {
 	kernels    kernelCaches
 	started    time.Time
 	misses     missedNames
+	trash      trashUse
+	quotas     quotaAccounts
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64
@@ -142,13 +148,17 @@ func (f *FS) String() string { return "datafs" }
 
 // Flush everything that has been dirty for at least age.
 func (f *FS) flushAll(ctx context.Context, age time.Duration) error {
+	return f.flushWhere(ctx, func(n *inode) bool { return n.dirtySince(age) })
+}
+
+func (f *FS) flushWhere(ctx context.Context, wanted func(*inode) bool) error {
 	f.mu.Lock()
 	all := make([]*inode, 0, len(f.inodes))
 	for _, n := range f.inodes {
 		all = append(all, n)
 	}
 	f.mu.Unlock()
-	all = slices.DeleteFunc(all, func(n *inode) bool { return !n.dirtySince(age) })
+	all = slices.DeleteFunc(all, func(n *inode) bool { return !wanted(n) })
 	var first error
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -286,6 +296,7 @@ func (f *FS) still(ino file.Ino) bool {
 
 // saw corrects an attribute just heard by what this node knows better, and lets the inode's state know.
 func (f *FS) saw(a file.Attr) file.Attr {
+	f.quotas.note(a)
 	if n := f.open(a.Ino); n != nil {
 		return n.saw(a)
 	}

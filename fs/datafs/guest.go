@@ -25,10 +25,12 @@ func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSyst
 }
 
 func (s *shared) view(door *synth.Door) *FS {
-	return &FS{
+	f := &FS{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, kernel: newKernelCache(s.cfg.Service),
 		handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
+	f.snapshots = newSnapshotFS(f)
+	return f
 }
 
 // leave gives the flags of those handles for writing of which nothing is lost.

@@ -45,6 +45,8 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.status(ctx, err)
 	}
 	f.failed.Store(0)
+	f.trash.note(a)
+	f.quotas.note(a)
 	n := f.open(a.Ino)
 	if n != nil {
 		if a, err = n.settled(ctx, a); err != nil {
@@ -91,7 +93,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
 	ctx, change := f.kernel.changeName(ctx, m.Dir, m.Name)
 	defer change.end(&st)
-	a, _, err := f.cfg.Service.Make(ctx, m)
+	a, _, err := f.makeInQuota(ctx, m)
 	if err != nil {
 		return f.status(ctx, err)
 	}
@@ -113,6 +115,11 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 			return f.status(ctx, err)
 		}
 	}
+	room, err := f.reserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	defer room.release()
 	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
 	defer change.end(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
@@ -155,7 +162,7 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	}
 	ctx, change := f.kernel.changeName(ctx, file.Ino(h.NodeId), name)
 	defer change.end(&st)
-	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
+	gone, err := f.unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
 }
@@ -175,8 +182,13 @@ func (f *FS) lostName(gone file.Ino) {
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
+	room, st := f.reserveRename(cancel, in, name, newName)
+	if st != fuse.OK {
+		return st
+	}
 	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
+	defer room.releaseCounted(ctx)
 	if err != nil {
 		return f.status(ctx, err)
 	}
@@ -196,6 +208,9 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	err = f.syncReplacing(ctx, dir, name, newDir, newName)
 	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
 		err = f.syncReplacing(ctx, newDir, newName, dir, name)
+	}
+	if err == nil && (in.Flags&(unix.RENAME_EXCHANGE|unix.RENAME_NOREPLACE) == 0 || f.trash.seen.Load()) {
+		ctx, err = f.discarding(ctx, newDir, dir)
 	}
 	if err != nil {
 		return f.status(ctx, err)

@@ -283,7 +283,7 @@ func (n *inode) publishTail(ctx context.Context) error {
 		data = slices.Concat(fold, tail)
 		add.Fold, add.FoldLen = c.Attr.Version, int64(len(fold))
 	}
-	l, err := n.fs.cfg.Service.WriteDurable(ctx, n.ino, data) // whose page it will share is not known
+	l, err := n.fs.cfg.Service.WriteDurable(n.withLayout(ctx), n.ino, data) // whose page it will share is not known
 	if err != nil {
 		return err
 	}

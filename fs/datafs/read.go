@@ -110,7 +110,7 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	}
 	dst = dst[:end-off]
 	clear(dst)
-	if err := n.readCommitted(ctx, v.content, off, dst); err != nil {
+	if err := n.fs.blocks.readContent(ctx, n.ino, &n.readers, v.content, off, dst); err != nil {
 		return 0, err
 	}
 	for i := range v.local {
@@ -123,8 +123,10 @@ func (n *inode) readView(ctx context.Context, v *view, off int64, dst []byte) (i
 	return len(dst), nil
 }
 
-// readCommitted puts the committed bytes of [off, off+len(dst)) into dst, which is zero.
-func (n *inode) readCommitted(ctx context.Context, c *file.Content, off int64, dst []byte) error {
+// readContent puts the committed bytes of [off, off+len(dst)) into dst, which is zero.
+func (b *blockCache) readContent(
+	ctx context.Context, ino file.Ino, r *readers, c *file.Content, off int64, dst []byte,
+) error {
 	end := min(off+int64(len(dst)), c.Attr.Size)
 	if end <= off {
 		return nil
@@ -134,14 +136,14 @@ func (n *inode) readCommitted(ctx context.Context, c *file.Content, off int64, d
 		from := max(off, c.InlineOff)
 		copy(dst[from-off:], c.Inline[from-c.InlineOff:])
 	}
-	w := n.readers.follow(off, end)
-	err := n.fs.blocks.read(ctx, n.ino, c.Extents, off, dst, func() {
+	w := r.follow(off, end)
+	err := b.read(ctx, ino, c.Extents, off, dst, func() {
 		if w.from < w.to {
-			n.readers.reached(w, n.fs.blocks.readAhead(ctx, n.ino, c, w.from, w.to))
+			r.reached(w, b.readAhead(ctx, ino, c, w.from, w.to))
 		}
 	})
 	if err != nil {
-		return dc.Wrap(err, "read", n.ino.String())
+		return dc.Wrap(err, "read", ino.String())
 	}
 	return nil
 }

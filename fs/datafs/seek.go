@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 func nowNano() int64 { return time.Now().UnixNano() }
@@ -33,24 +34,37 @@ func (f *FS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut)
 
 // seek finds the first offset from off on that is in data, or in a hole (the end of the file is one).
 func (n *inode) seek(ctx context.Context, off int64, data bool) (int64, error) {
-	if off < 0 {
-		return 0, dc.Errorf(dc.NoDevice, "lseek", n.ino.String(), "offset %d is before the beginning of the file", off)
-	}
 	if err := n.concerns(dc.FenceOf(ctx), n.flush(ctx)); err != nil {
 		return 0, err
 	}
 	if err := n.refresh(ctx); err != nil {
 		return 0, err
 	}
-	for at := off; ; {
+	return seekIn(ctx, n.ino, func(ctx context.Context, at int64) (*file.Content, error) {
 		v, err := n.look(ctx, at, at)
+		if err != nil {
+			return nil, err
+		}
+		return v.content, nil
+	}, off, data)
+}
+
+// seekIn is seek in committed content, of which contentAt gives the page at an offset.
+func seekIn(
+	ctx context.Context, ino file.Ino, contentAt func(context.Context, int64) (*file.Content, error),
+	off int64, data bool,
+) (int64, error) {
+	if off < 0 {
+		return 0, dc.Errorf(dc.NoDevice, "lseek", ino.String(), "offset %d is before the beginning of the file", off)
+	}
+	for at := off; ; {
+		c, err := contentAt(ctx, at)
 		if err != nil {
 			return 0, err
 		}
-		c := v.content
 		if at >= c.Attr.Size {
 			if off >= c.Attr.Size || data {
-				return 0, dc.Errorf(dc.NoDevice, "lseek", n.ino.String(), "no data from offset %d on", off)
+				return 0, dc.Errorf(dc.NoDevice, "lseek", ino.String(), "no data from offset %d on", off)
 			}
 			return c.Attr.Size, nil
 		}

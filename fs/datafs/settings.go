@@ -14,18 +14,42 @@ type Configurer interface {
 	Configure(ctx context.Context, dir file.Ino, s file.Settings) error
 }
 
-func (f *FS) setWriteback(ctx context.Context, dir file.Ino, args []string) error {
-	if len(args) != 1 || args[0] != "on" && args[0] != "off" {
-		return dc.Errorf(dc.Invalid, "", "", "expected on or off")
+// A setting is a command of a directory's ctl file that changes its file.Settings.
+type setting struct {
+	name, usage string
+	parse       func(args []string) (change file.Settings, _ error)
+	show        func(file.Settings) []string // the arguments of each line that would set it; none if it is not set
+}
+
+var settings = []setting{
+	{"writeback", "on|off", parseWriteback, func(s file.Settings) []string { return showSwitch(s.Writeback) }},
+	{"replicas", "N|inherit", parseReplicas, showReplicas},
+	{"compress", "on|off", parseCompress, func(s file.Settings) []string { return showSwitch(s.Compress) }},
+	{"trash", "AGE|off", parseTrash, showTrash},
+	{"quota", "bytes SIZE|off, or files N|off", parseQuota, showQuota},
+	{"snapshot-every", "INTERVAL keep N, or off", parseSchedule, showSchedule},
+}
+
+func (s setting) set(f *FS, ctx context.Context, dir file.Ino, args []string) error {
+	change, err := s.parse(args)
+	if err != nil {
+		return err
 	}
+	return f.configure(ctx, dir, change)
+}
+
+func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) error {
 	service, ok := f.cfg.Service.(Configurer)
 	if !ok {
-		return dc.Errorf(dc.Unsupported, "writeback", "", "the service has no settings")
+		return dc.Errorf(dc.Unsupported, "configure", "", "the service has no settings")
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {
 		return err
 	}
-	return service.Configure(ctx, dir, file.Settings{Writeback: file.SwitchOf(new(args[0] == "on"))})
+	if change.QuotaBytes != 0 || change.QuotaFiles != 0 {
+		return f.setQuota(ctx, service, dir, change)
+	}
+	return service.Configure(ctx, dir, change)
 }
 
 // showSettings gives the content of a directory's ctl file, which changes no setting when it is written back.
@@ -33,18 +57,25 @@ func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Co
 	for _, c := range commands {
 		text = fmt.Appendf(text, "# %s %s\n", c.Name, c.Usage)
 	}
-	from, err := file.WritebackOrigin(dir, func(ino file.Ino) (file.Attr, error) {
-		return f.cfg.Service.Stat(ctx, ino, 0)
+	var own file.Settings
+	effective, err := file.Effective(dir, func(ino file.Ino) (file.Attr, error) {
+		a, err := f.cfg.Service.Stat(ctx, ino, 0)
+		if ino == dir {
+			own = a.Settings
+		}
+		return a, err
 	})
-	switch on := from.Settings.Writeback == file.On; {
-	case err != nil && dc.KindOf(err) != dc.Stale:
+	if err != nil && dc.KindOf(err) != dc.Stale {
 		return nil, err
-	case from.Ino == dir && on:
-		text = append(text, "writeback on\n"...)
-	case from.Ino == dir:
-		text = append(text, "writeback off\n"...)
-	case on:
-		text = append(text, "# inherited: writeback on\n"...)
+	}
+	for _, s := range settings {
+		prefix, lines := "", s.show(own)
+		if len(lines) == 0 {
+			prefix, lines = "# inherited: ", s.show(effective)
+		}
+		for _, args := range lines {
+			text = fmt.Appendf(text, "%s%s %s\n", prefix, s.name, args)
+		}
 	}
 	if f.writeback != nil {
 		if err := f.writeback.CheckTree(ctx, dir); err != nil {

@@ -19,10 +19,15 @@ func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte)
 			return nil, dc.Errorf(dc.Denied, "open", ".dc/stat", "the file is read-only")
 		}
 		who := f.caller(ctx)
-		if _, err := f.cfg.Service.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK); err != nil {
+		a, err := f.cfg.Service.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK)
+		if err != nil {
 			return nil, err
 		}
-		return &tallySource{Tallier: f.cfg.Service.Tally(dir, who.UID == 0 && !synth.Privileged(ctx)), who: who, form: form}, nil
+		tallier := f.cfg.Service.Tally(dir, who.UID == 0 && !synth.Privileged(ctx))
+		if a.Quotas.Has(dir) {
+			tallier = &quotaTallier{Tallier: tallier, fs: f, dir: dir}
+		}
+		return &tallySource{Tallier: tallier, who: who, form: form}, nil
 	}})
 }
 
@@ -42,12 +47,16 @@ func (s *tallySource) Next(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	s.told = true
-	return s.form([]synth.Pair{
+	pairs := []synth.Pair{
 		{Key: "files", Value: t.Files},
 		{Key: "bytes", Value: t.Bytes},
 		{Key: "directories", Value: t.Dirs},
 		{Key: "apparent_bytes", Value: t.Size},
 		{Key: "directories_unlisted", Value: t.Unlisted},
 		{Key: "files_unsure", Value: t.Unsure},
-	}), nil
+	}
+	if q, ok := s.Tallier.(*quotaTallier); ok {
+		pairs = append(pairs, q.pairs()...)
+	}
+	return s.form(pairs), nil
 }

@@ -105,7 +105,10 @@ func (f *FS) publishSoon(ctx context.Context) {
 // publishDeferred publishes the files with write-back other than n. Those may be other processes' writes, so the end
 // of ctx ends only the wait.
 func (f *FS) publishDeferred(ctx context.Context, n *inode) error {
-	files := f.deferred.except(n)
+	return f.publishFiles(ctx, f.deferred.except(n))
+}
+
+func (f *FS) publishFiles(ctx context.Context, files []*inode) error {
 	if len(files) == 0 {
 		return nil
 	}
@@ -128,7 +131,11 @@ func (f *FS) publishDeferred(ctx context.Context, n *inode) error {
 // keepOrder comes before a change, so that a crash cannot keep it and lose an earlier write to an open file. next is
 // the file that the change itself publishes, if any. The caller has no inode's turn.
 func (f *FS) keepOrder(ctx context.Context, next *inode) error {
-	err := f.publishDeferred(ctx, next)
+	return unlessRefused(f.publishDeferred(ctx, next))
+}
+
+// unlessRefused filters the error of publishing the files of other processes.
+func unlessRefused(err error) error {
 	if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.Interrupted {
 		return err
 	}

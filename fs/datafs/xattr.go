@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"strconv"
 	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -14,6 +15,8 @@ import (
 const (
 	systemACL    = "system.posix_acl_" // and access, or default
 	capabilities = "security.capability"
+	// versionXattr changes with a file's published content, whatever is done to its mtime. It is not listed.
+	versionXattr = "system.dc.version"
 )
 
 // unasked answers what need not be asked: the namespaces that are not kept, and what the kernel asks while it checks permissions, of a file that has
@@ -38,6 +41,13 @@ func (f *FS) unasked(h *fuse.InHeader, name string) (fuse.Status, bool) {
 
 // GetXAttr implements fuse.RawFileSystem.
 func (f *FS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst []byte) (uint32, fuse.Status) {
+	if name == versionXattr {
+		a, st := f.stat(cancel, &fuse.GetAttrIn{InHeader: *h})
+		if st != fuse.OK {
+			return 0, st
+		}
+		return fit(dst, strconv.AppendUint(nil, a.Version, 10))
+	}
 	if st, ok := f.unasked(h, name); ok {
 		return 0, st
 	}
@@ -78,6 +88,10 @@ func (f *FS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (ui
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}
+	return fitNames(dst, names)
+}
+
+func fitNames(dst []byte, names []string) (uint32, fuse.Status) {
 	var list []byte
 	for _, n := range names {
 		list = append(append(list, n...), 0)

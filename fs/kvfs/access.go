@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -36,7 +37,7 @@ func door(t client.Descriptor, right uint32) synth.Attr {
 func current(ctx context.Context, s Store, t client.Descriptor) (client.Descriptor, error) {
 	now, err := s.Table(ctx, t.Name)
 	if errors.Is(err, dc.NotFound) || err == nil && now.ID != t.ID {
-		return t, nil
+		return safeguard.Renamed(ctx, safeguards(s), t)
 	}
 	return now, err
 }

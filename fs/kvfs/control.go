@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -29,7 +31,7 @@ func control(s Store, t client.Descriptor) synth.Dir {
 		if err != nil {
 			return nil, err
 		}
-		return []synth.Pair{
+		return append([]synth.Pair{
 			{Key: "table", Value: t.Name},
 			{Key: "id", Value: t.ID},
 			{Key: "rows", Value: st.Rows},
@@ -41,7 +43,7 @@ func control(s Store, t client.Descriptor) synth.Dir {
 			{Key: "oldest", Value: uint64(st.Oldest)},
 			{Key: "created", Value: t.Created},
 			{Key: "changed", Value: st.ModTime},
-		}, nil
+		}, safeguard.Stat(st.Safeguards, st.Bytes)...), nil
 	})...)...)
 }
 
@@ -52,10 +54,13 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 		if st.TTL > 0 {
 			ttl = st.TTL.String()
 		}
-		return appendSettings(fmt.Appendf(nil, "ttl %s\nhistory %s\n", ttl, historyText(st)), st), err
+		text := appendSettings(fmt.Appendf(nil, "ttl %s\nhistory %s\n", ttl, historyText(st)), st)
+		return safeguard.AppendSettings(text, st.Safeguards), err
 	}
 	attr := synth.Attr{Mode: 0o644, UID: t.UID, GID: t.GID}
-	return synth.CtlSpec{Path: "kv/" + t.Name + "/.dc/ctl", Attr: attr, Settings: settings, Commands: append([]synth.Command{
+	owner := func(ctx context.Context) error { return ownerOnly(ctx, s, "kv.ctl", t) }
+	path := "kv/" + t.Name
+	commands := slices.Concat([]synth.Command{
 		{
 			Name: "ttl", Usage: "DURATION|unlimited",
 			Do: func(ctx context.Context, args []string) error {
@@ -80,7 +85,8 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 			},
 		},
 		{Name: "history", Usage: "DURATION|none", Do: func(ctx context.Context, args []string) error { return setHistory(ctx, s, t, strings.Join(args, " ")) }},
-	}, rangeCommands(s, t)...)}
+	}, rangeCommands(s, t), safeguard.Commands(safeguards(s), t, path, owner))
+	return synth.CtlSpec{Path: path + "/.dc/ctl", AdminPath: path, Attr: attr, Settings: settings, Commands: commands}
 }
 
 func setHistory(ctx context.Context, s Store, t client.Descriptor, word string) error {
@@ -101,4 +107,16 @@ func historyText(st client.KVStat) string {
 		return noHistory
 	}
 	return st.History.String()
+}
+
+// safeguards returns nil if the store has no quotas and no trash.
+func safeguards(s Store) safeguard.Store {
+	with, _ := s.(safeguard.Store)
+	return with
+}
+
+// Quota implements synth.Limited.
+func (d *dir) Quota(ctx context.Context) (synth.Usage, error) {
+	st, err := d.store.TableStat(ctx, d.table)
+	return synth.Usage{QuotaBytes: st.Safeguards.QuotaBytes, UsedBytes: st.Bytes}, err
 }

@@ -102,6 +102,7 @@ func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error
 		return 0, err
 	}
 	p := client.KVPut{How: c.How, Data: c.Data, Offset: c.Offset, IfCreated: v.created, IfRevision: c.IfRevision}
+	p.Undo = c.Strict && len(c.Data) > 0
 	if !v.bound && c.How != client.KVPatch {
 		p.IfCreated, p.MustExist = 0, true
 	}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -108,6 +109,9 @@ func (r *root) Attr(context.Context) (synth.Attr, error) {
 // Lookup finds a table. Its descriptor may be a second old, so the table's group is asked whether it still is: a table that was dropped on
 // another node is gone here at once, and its name free.
 func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	if name == controlName {
+		return safeguard.Control(r.Key(), safeguards(r.store))
+	}
 	for try := 0; ; try++ {
 		t, err := r.store.Table(ctx, name)
 		if err != nil {

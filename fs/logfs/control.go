@@ -3,7 +3,6 @@ package logfs
 import (
 	"context"
 	"fmt"
-	"strconv"
 	"time"
 
 	"missingos/fs/synth"
@@ -102,7 +101,7 @@ func sizeFrom(least int64) func(string) (int64, error) {
 	return func(word string) (int64, error) {
 		size, err := synth.Size(word)
 		if err == nil && size != 0 && int64(size) < least {
-			err = dc.Errorf(dc.Invalid, "", "", "%s is less than %s", word, sizeText(least))
+			err = dc.Errorf(dc.Invalid, "", "", "%s is less than %s", word, synth.SizeText(least))
 		}
 		return int64(size), err
 	}
@@ -119,23 +118,9 @@ func settings(s *service.Service) []synth.Pair {
 	}
 	return []synth.Pair{
 		{Key: string(service.Retention), Value: ageText},
-		{Key: string(service.RetentionBytes), Value: sizeText(s.Setting(service.RetentionBytes))},
-		{Key: string(service.Rate), Value: sizeText(s.Setting(service.Rate))},
+		{Key: string(service.RetentionBytes), Value: synth.SizeText(s.Setting(service.RetentionBytes))},
+		{Key: string(service.Rate), Value: synth.SizeText(s.Setting(service.Rate))},
 	}
-}
-
-func sizeText(bytes int64) string {
-	if bytes == 0 {
-		return "unlimited"
-	}
-	unit := ""
-	for _, larger := range []string{"K", "M", "G", "T"} {
-		if bytes%1024 != 0 {
-			break
-		}
-		bytes, unit = bytes/1024, larger
-	}
-	return strconv.FormatInt(bytes, 10) + unit
 }
 
 func status(ctx context.Context, s *service.Service) []synth.Pair {

@@ -58,9 +58,15 @@ func (d *Door) caller(h *fuse.InHeader) dc.Principal {
 	p := dc.Principal{UID: h.Uid, GID: h.Gid, Node: d.node, PID: h.Pid, Command: d.names.of(h.Pid)}
 	g := d.guest
 	if g == nil && d.auth.HostTask != nil {
-		// The kernel checks modes for the uid that the process has now, so one that has changed it is a local user.
-		if task := d.auth.HostTask(h.Pid); task != nil && task.UID == h.Uid {
+		switch task := d.auth.HostTask(h.Pid); {
+		case task == nil:
+		case task.UID == h.Uid:
 			g, p.Groups = task, []uint32{}
+		case task.UID == 0 && task.Via != nil && !d.auth.Worker:
+			// A file server has called setfsuid. The kernel checks modes for that uid, so the policy must too.
+			via := *task.Via
+			via.Subject, via.Admin = h.Uid, false
+			p.Job, p.Via = task.Job, &via
 		}
 	}
 	if g != nil {

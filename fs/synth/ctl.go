@@ -40,6 +40,9 @@ type CtlSpec struct {
 	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as
 	// their own, because the kernel would let only its owner write it.
 	AdminPath string
+	// Long names a command that may take any time. Its ctx has no deadline, and ends when a signal asks the caller to
+	// stop.
+	Long string
 }
 
 // Ctl is a control file: each write(2) holds one command a line, in effect in order when the write returns. The first
@@ -86,7 +89,13 @@ type ctlHandle struct {
 	cut atomic.Bool // a write has ended within a line, against CtlSpec.WholeLines
 }
 
+// mayTakeLong tells whether a write may contain the command CtlSpec.Long.
+func (h *ctlHandle) mayTakeLong(data []byte) bool {
+	return h.ctl.s.Long != "" && bytes.Contains(data, []byte(h.ctl.s.Long))
+}
+
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+	defer beginChange(ctx)()
 	text, err := strict.Text(data)
 	if err != nil {
 		h.cut.Store(h.ctl.s.WholeLines)
@@ -131,7 +140,7 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 		if c.Quoted {
 			words = quotedFields(line)
 		}
-		err := c.Do(ctx, words[1:])
+		err := f.do(ctx, c, words[1:])
 		if err != nil && dc.KindOf(err) == dc.Invalid && c.Usage != "" {
 			return dc.Errorf(dc.Invalid, c.Name, "", "%w (usage: %s %s)", err, c.Name, c.Usage)
 		}
@@ -147,6 +156,16 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 	}
 	return dc.Errorf(dc.Invalid, "", "", "there is no command %q here; use one of: %s",
 		words[0], strings.Join(names, ", "))
+}
+
+// do gives an ordinary command a deadline if it shares its write with a long one.
+func (f *ctlFile) do(ctx context.Context, c Command, args []string) error {
+	if _, bounded := ctx.Deadline(); bounded || c.Name == f.s.Long {
+		return c.Do(ctx, args)
+	}
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	return c.Do(ctx, args)
 }
 
 // quotedFields splits a line at white space that is not inside a Go string.

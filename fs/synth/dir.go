@@ -136,6 +136,8 @@ func (d *dirHandle) read(ctx context.Context, pos uint64, add func(fuse.DirEntry
 		e := fuse.DirEntry{Name: c.Name, Mode: unix.S_IFREG, Ino: c.Ino, Off: pos + 1}
 		if c.IsDir {
 			e.Mode = unix.S_IFDIR
+		} else if c.IsLink {
+			e.Mode = unix.S_IFLNK
 		}
 		if e.Ino == 0 {
 			e.Ino = inode(c.Key)

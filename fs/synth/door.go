@@ -274,6 +274,7 @@ var errnos = map[dc.Kind]syscall.Errno{
 	dc.CrossDevice:  unix.EXDEV,
 	dc.Deadlock:     unix.EDEADLK,
 	dc.TextBusy:     unix.ETXTBSY,
+	dc.OverQuota:    unix.EDQUOT,
 	// Internal, Unavailable, NotLeader, Corrupt and WrongEpoch are EIO.
 }
 

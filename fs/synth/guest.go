@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 // A Guest is the task that a connection belongs to. All that comes through it speaks for the task, whatever the kernel says of the caller.
@@ -44,6 +45,22 @@ func Granted(ctx context.Context, path string) error {
 		}
 	}
 	return dc.Errorf(dc.Denied, "", "", "/dc/%s is outside the mounts of job %s", path, v.door.guest.Job)
+}
+
+// WithinGrants has the services keep the principal of ctx to the grants of the calling task. It is for paths that the
+// daemon follows for a task, whose own connection otherwise enforces them.
+func WithinGrants(ctx context.Context) context.Context {
+	v, ok := ctx.Value(visitKey{}).(visit)
+	if !ok || v.door.guest == nil || len(v.door.guest.Grants) == 0 {
+		return ctx
+	}
+	p, _ := dc.PrincipalOf(ctx)
+	via := dc.Delegation{Subject: p.UID}
+	if p.Via != nil {
+		via = *p.Via
+	}
+	via.Narrowed, via.Only, p.Via = true, work.Grants(v.door.guest.Grants), &via
+	return dc.WithPrincipal(ctx, p)
 }
 
 // FirstNumber is where to begin to number nodes and handles: above all that an earlier daemon has given out on a connection which is still there.

@@ -102,7 +102,7 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if !ok {
 		return 0, fuse.EINVAL
 	}
-	ctx, done, err := o.by.Context(cancel, &in.InHeader, writeTimeout(o.h))
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, writeTimeout(o.h, data))
 	defer done()
 	if err != nil {
 		return 0, s.door.Status(ctx, err)

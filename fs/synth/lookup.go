@@ -87,6 +87,10 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 		out.Nlink = max(out.Nlink, 2)
 		return
 	}
+	if a.Target != "" {
+		out.Mode, out.Nlink, out.Size = out.Mode|unix.S_IFLNK, 1, uint64(len(a.Target))
+		return
+	}
 	out.Mode |= unix.S_IFREG
 	out.Nlink = max(out.Nlink, 1)
 	out.Size = uint64(a.Size)
@@ -236,9 +240,19 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 // Access implements fuse.RawFileSystem; the kernel itself checks modes.
 func (s *Server) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { return fuse.OK }
 
-// Readlink implements fuse.RawFileSystem: there are no symbolic links here.
-func (s *Server) Readlink(<-chan struct{}, *fuse.InHeader) ([]byte, fuse.Status) {
-	return nil, fuse.EINVAL
+// Readlink implements fuse.RawFileSystem.
+func (s *Server) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
+	t, st := s.target(h.NodeId)
+	if st != fuse.OK {
+		return nil, st
+	}
+	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
+	defer done()
+	a, err := attrOf(ctx, t, Node.Attr)
+	if err == nil && a.Target == "" {
+		return nil, fuse.EINVAL
+	}
+	return []byte(a.Target), s.door.Status(ctx, err)
 }
 
 // StatFs implements fuse.RawFileSystem: synthetic files take no space.

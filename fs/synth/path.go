@@ -19,14 +19,20 @@ func PathOf(ctx context.Context, key string) string {
 	if v.door == nil || v.door.server == nil || len(parts) < 2 {
 		return key
 	}
-	top := parts[0] + "/" + parts[1]
-	for _, k := range []string{top, top + "/"} {
-		if d, ok := v.door.server.nodeByKey(k).(IDKeyed); ok {
-			parts[1] = d.Name()
-			return strings.Join(parts, "/")
-		}
+	if d, ok := v.door.server.topOf(key).(IDKeyed); ok {
+		parts[1] = d.Name()
 	}
-	return key
+	return strings.Join(parts, "/")
+}
+
+// topOf returns the table or topic that a key is in; nil if the kernel knows none.
+func (s *Server) topOf(key string) Node {
+	tree, rest, _ := strings.Cut(key, "/")
+	id, _, _ := strings.Cut(rest, "/")
+	if n := s.nodeByKey(tree + "/" + id); n != nil {
+		return n
+	}
+	return s.nodeByKey(tree + "/" + id + "/")
 }
 
 // pathIn is [PathOf] for an entry of a directory.

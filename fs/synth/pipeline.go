@@ -105,7 +105,11 @@ func ownsOffsets(h Handle) bool {
 }
 
 // writeTimeout is 0 for a pipeline: its write may wait for many batches, each with a deadline of its own.
-func writeTimeout(h Handle) time.Duration {
+// The same holds for a long command.
+func writeTimeout(h Handle, data []byte) time.Duration {
+	if ctl, ok := h.(*ctlHandle); ok && ctl.mayTakeLong(data) {
+		return 0
+	}
 	if _, ok := h.(anyPipeline); ok {
 		return 0
 	}

@@ -34,6 +34,8 @@ type Attr struct {
 	// Until promises that no call that changes these attributes of a directory, or takes its name, returns before that
 	// time, on any node. The kernel may then keep both.
 	Until time.Time
+	// Target, if set, makes it a symbolic link.
+	Target string
 }
 
 // A Dir is a directory.
@@ -52,6 +54,8 @@ type DirEntry struct {
 	IsDir bool
 	Key   string // the child's Node.Key
 	Ino   uint64 // the inode number if it does not follow from Key
+
+	IsLink bool // see Attr.Target
 }
 
 // A File is a regular file that can be opened. flags are open(2)'s; O_TRUNC has no effect here but is passed on to the handle:

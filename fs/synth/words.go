@@ -27,6 +27,16 @@ func Duration(word string, max time.Duration) (time.Duration, error) {
 	return d, nil
 }
 
+// Age is [Duration] without unlimited.
+func Age(word string, max time.Duration) (time.Duration, error) {
+	d, err := Duration(word, max)
+	if err != nil || d == 0 {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %s, such as 7d, 12h or 90s",
+			word, DurationText(max))
+	}
+	return d, nil
+}
+
 // Size reads 4096, 64K, 500M, 10G, 2T or unlimited, which is 0.
 func Size(word string) (uint64, error) {
 	if word == "unlimited" {
@@ -41,4 +51,29 @@ func Size(word string) (uint64, error) {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a size such as 500M, 10G or unlimited", word)
 	}
 	return n << shift, nil
+}
+
+// DurationText writes a positive duration as [Duration] reads it, in the largest unit that divides it.
+func DurationText(d time.Duration) string {
+	for i, unit := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+		if d%unit == 0 {
+			return strconv.FormatInt(int64(d/unit), 10) + "dhms"[i:i+1]
+		}
+	}
+	return d.String()
+}
+
+// SizeText writes a size as [Size] reads it.
+func SizeText(bytes int64) string {
+	if bytes == 0 {
+		return "unlimited"
+	}
+	unit := ""
+	for _, larger := range []string{"K", "M", "G", "T"} {
+		if bytes%1024 != 0 {
+			break
+		}
+		bytes, unit = bytes/1024, larger
+	}
+	return strconv.FormatInt(bytes, 10) + unit
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -28,7 +29,7 @@ func (t topic) control() synth.Dir {
 func (t topic) stat(ctx context.Context) ([]synth.Pair, error) {
 	st, err := t.store.Stat(ctx, t.d)
 	total := st.Total()
-	return []synth.Pair{
+	return append([]synth.Pair{
 		{Key: "topic", Value: t.d.Name},
 		{Key: "id", Value: t.d.ID},
 		{Key: "partitions", Value: len(st.Partitions)},
@@ -41,7 +42,7 @@ func (t topic) stat(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "stored-bytes", Value: total.StoredBytes},
 		{Key: "created", Value: t.d.Created},
 		{Key: "last-publish", Value: total.Last},
-	}, err
+	}, safeguard.Stat(st.Settings.Safeguards, st.UsedBytes)...), err
 }
 
 // partitionLines has the columns, by tabs: partition, Raft group, first, next, messages, bytes.
@@ -62,20 +63,25 @@ func (t topic) ctl(k string) synth.File {
 	}}}
 	for _, s := range settings {
 		commands = append(commands, synth.Command{Name: s.name, Usage: s.usage, Do: func(ctx context.Context, args []string) error {
+			if err := t.ownerOnly(ctx); err != nil { // an administrator may open the file for the quota
+				return err
+			}
 			return t.store.Set(ctx, t.d, func(set *client.TopicSettings) error { return s.parse(set, strings.Join(args, " ")) })
 		}})
 	}
+	path := "topics/" + t.d.Name
+	commands = append(commands, safeguard.Commands(safeguards(t.store), t.d, path, t.ownerOnly)...)
 	// As a table's, it is its owner's whatever the mode: settings such as retention and temporary delete messages.
 	attr := t.fileAttr(0o044)
 	attr.Mode |= 0o600
 	return synth.Ctl(k, synth.CtlSpec{
-		Attr: attr, Commands: commands,
+		Attr: attr, Commands: commands, AdminPath: path,
 		Settings: func(ctx context.Context) (text []byte, err error) {
 			set, err := t.store.Settings(ctx, t.d)
 			for _, s := range settings {
 				text = fmt.Appendln(text, s.name, s.show(&set))
 			}
-			return text, err
+			return safeguard.AppendSettings(text, set.Safeguards), err
 		},
 	})
 }
@@ -173,4 +179,16 @@ func parseCompact(s *client.TopicSettings, words string) (err error) {
 		s.Compact, err = parseDuration(age)
 	}
 	return err
+}
+
+// safeguards returns nil if the store has no quotas and no trash.
+func safeguards(s Store) safeguard.Store {
+	with, _ := s.(safeguard.Store)
+	return with
+}
+
+// Quota implements synth.Limited.
+func (d topicDir) Quota(ctx context.Context) (synth.Usage, error) {
+	st, err := d.store.Stat(ctx, d.d)
+	return synth.Usage{QuotaBytes: st.Settings.Safeguards.QuotaBytes, UsedBytes: st.UsedBytes}, err
 }

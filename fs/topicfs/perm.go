@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -46,8 +47,23 @@ func (t topic) current(ctx context.Context) (topic, error) {
 		t.d = d
 	case err != nil && dc.KindOf(err) != dc.NotFound:
 		return t, err
+	default:
+		t.d, err = safeguard.Renamed(ctx, safeguards(t.store), t.d)
 	}
-	return t, nil
+	return t, err
+}
+
+// ownerOnly lets the topic's owner and root through.
+func (t topic) ownerOnly(ctx context.Context) error {
+	p, _ := dc.PrincipalOf(ctx)
+	if p.UID == 0 {
+		return nil
+	}
+	t, err := t.current(ctx)
+	if err == nil && !p.Owns(t.d.Perm()) {
+		return dc.Errorf(dc.Denied, "topic.ctl", t.d.Name, "it belongs to uid %d", t.d.UID)
+	}
+	return err
 }
 
 // may checks a right to the files of a directory, for paths on which the kernel has not seen its mode.

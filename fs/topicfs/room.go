@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"missingos/fs/safeguard"
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -79,7 +80,7 @@ func (root) Attr(context.Context) (synth.Attr, error) {
 // Lookup finds a topic. Its descriptor may be a second old, so the topic's home must confirm that it is not dropped.
 func (r root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if name == controlName {
-		return nil, dc.Errorf(dc.NotFound, "topic.lookup", name, "")
+		return safeguard.Control(r.Key(), safeguards(r.store))
 	}
 	for try := 0; ; try++ {
 		d, err := r.store.Topic(ctx, name)

@@ -103,6 +103,9 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 		c = Change{How: client.KVReplace, Data: c.Apply(nil)}
 	}
 	if err := h.commit(ctx, c); err != nil {
+		if dc.KindOf(err) == dc.OverQuota {
+			h.undo(ctx, err)
+		}
 		return err
 	}
 	w.truncated, w.wrote, w.lastWrite = false, true, time.Now()

@@ -60,7 +60,8 @@ func TestAContainedRootIsNotRootOnTheHost(t *testing.T) {
 			[ -O . ] && : >x && : >/tmp/x && : >/dev/shm/x && echo writes
 			grep -E '^(NoNewPrivs|Seccomp):' /proc/self/status; grep -c '^CapEff:.0000000000000[04]00' /proc/self/status`
 		const want = "0 0\n0022\nwrites\nNoNewPrivs:\t1\nSeccomp:\t2\n1\n"
-		p := r.begin(r.contained("pids=16", check+"; echo up; exec sleep 1000"), 5*patience)
+		// The threads of `runc exec` count towards the limit, and a busy machine makes it start more.
+		p := r.begin(r.contained("pids=48", check+"; echo up; exec sleep 1000"), 5*patience)
 		r.upOrEnded(p)
 		if uid := readLineage(p.PID()).uid; output(p) != want+"up\n" || uid != dc.ContainedRoot {
 			r.Fatalf("as the host's uid %d it printed %q; %+v", uid, output(p), p.exit)

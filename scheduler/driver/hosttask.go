@@ -11,9 +11,9 @@ import (
 // maxAncestors ends the search for a shim.
 const maxAncestors = 256
 
-// HostTask returns the task without a sandbox that a process or thread belongs to, or nil. One that has taken another
-// uid than its owner's belongs to none. It considers only tasks for which matters is true, and reads nothing while
-// there are none. A nil Driver has none.
+// HostTask returns the task without a sandbox that a process or thread belongs to, or nil. One whose effective uid is
+// not its owner's belongs to none. It considers only tasks for which matters is true, and reads nothing while there
+// are none. A nil Driver has none.
 func (d *Driver) HostTask(pid uint32, matters func(*Task) bool) *Task {
 	if d == nil || d.unsandboxed.Load() == 0 {
 		return nil
@@ -59,11 +59,15 @@ type lineage struct{ pid, parent, uid int }
 func readLineage(pid int) lineage {
 	var buf [1024]byte
 	status := shim.ReadSmall("/proc/"+strconv.Itoa(pid)+"/status", buf[:])
-	last := func(key string) int {
+	field := func(key string, index int) int {
 		_, rest, _ := bytes.Cut(status, []byte("\n"+key+":"))
 		line, _, _ := bytes.Cut(rest, []byte("\n"))
-		n, _ := strconv.Atoi(string(line[bytes.LastIndexByte(line, '\t')+1:]))
+		fields := bytes.Fields(line)
+		if index >= len(fields) {
+			return 0
+		}
+		n, _ := strconv.Atoi(string(fields[index]))
 		return n
 	}
-	return lineage{last("Tgid"), last("PPid"), last("Uid")} // the last uid is the one for file systems
+	return lineage{field("Tgid", 0), field("PPid", 0), field("Uid", 1)} // the second uid is the effective one
 }

@@ -50,6 +50,7 @@ type joinedBlock struct {
 	skipped     uint64   // rows of the old index between the previous block and this one
 	stored      location // zero if the old index does not have the block
 	fingerprint fingerprint
+	missing     bool // it is optional, and could not be read
 }
 
 // joinBlocks merges the blocks of the cut with the old index, both in the order of their ids, so that neither has to
@@ -149,12 +150,16 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 	}
 	c.m.BlockIndex = w.summary.rows(c.m.BlockIndex.Layers)
 	c.m.BlockCount = c.m.BlockIndex.Count
+	if c.m.MissingBlocks > 0 {
+		c.warn("%d blocks of trees with `replicas 1` or `replicas 2` could not be read and are not in this backup; "+
+			"see `dcctl data status`", c.m.MissingBlocks)
+	}
 	return c.rebaseIndex(ctx)
 }
 
 // fetch reads a batch's new blocks and makes its frame.
 func (c *creation) fetch(ctx context.Context, batch *blockBatch) (err error) {
-	for _, b := range batch.blocks {
+	for i, b := range batch.blocks {
 		if b.stored.pack != "" {
 			continue
 		}
@@ -164,6 +169,9 @@ func (c *creation) fetch(ctx context.Context, batch *blockBatch) (err error) {
 		data, err := c.source.ReadBlock(ctx, b.Block)
 		if err != nil {
 			return err
+		} else if len(data) == 0 && b.Optional {
+			batch.blocks[i].missing, batch.newBytes = true, batch.newBytes-b.Size
+			continue
 		} else if len(data) != b.Size {
 			return dc.Errorf(dc.Corrupt, "backup", "", "block %s has %d bytes instead of %d", b.ID, len(data), b.Size)
 		}
@@ -187,8 +195,11 @@ func (w *blockWriter) add(ctx context.Context, batch *blockBatch) error {
 		bufferPool.Put(batch.buffers)
 	}
 	for _, b := range batch.blocks {
+		if w.index.edit(ctx, opSkip, b.skipped); b.missing {
+			w.m.MissingBlocks++
+			continue
+		}
 		w.m.BlockBytes += int64(b.Size)
-		w.index.edit(ctx, opSkip, b.skipped)
 		if b.stored.pack != "" {
 			w.index.edit(ctx, opCopy, 1)
 			w.summary.add(b.fingerprint, rowBytes(b.stored.row()))

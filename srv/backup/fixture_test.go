@@ -250,14 +250,16 @@ func (f *fixture) must(err error) {
 	}
 }
 
-func (f *fixture) tryCreate() (*Manifest, error) {
+func (f *fixture) tryCreate() (*Manifest, error) { return f.createFrom(f.cluster) }
+
+func (f *fixture) createFrom(source Source) (*Manifest, error) {
 	f.cfg.Warn = func(message string) { f.warnings = append(f.warnings, message) }
 	w, err := OpenWriter(f.Context(), f.store, f.cfg)
 	if err != nil {
 		return nil, err
 	}
 	defer w.Close()
-	return w.Create(f.Context(), f.describe(), f.cluster)
+	return w.Create(f.Context(), f.describe(), source)
 }
 
 // create makes a backup, checks that it reads back, and returns it with the number of bytes that were written.

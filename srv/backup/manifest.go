@@ -63,6 +63,8 @@ type Manifest struct {
 	BlockBytes int64     `json:"block_bytes"`
 	BlockIndex Rows      `json:"block_index"`
 	Packs      []Pack    `json:"packs"`
+	// MissingBlocks counts the optional blocks (see cut.Block) that could not be read.
+	MissingBlocks int64 `json:"missing_blocks,omitzero"`
 	// Key is a frame with the key of the rows' fingerprints, encrypted like the rows. KeyID is a hash of that key.
 	Key   []byte `json:"key"`
 	KeyID string `json:"key_id"`

@@ -28,7 +28,10 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	if err != nil {
 		return Pruned{}, err
 	}
-	first := max(len(l.backups)-keep, 0)
+	first, err := w.firstToKeep(ctx, l.backups, keep)
+	if err != nil {
+		return Pruned{}, err
+	}
 	result, kept := Pruned{Removed: append([]string{}, l.backups[:first]...)}, l.backups[first:]
 	garbage, err := w.findGarbage(ctx, l, kept)
 	if isDamage(err) {
@@ -64,6 +67,22 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	}
 	result.Kept = len(kept)
 	return result, nil
+}
+
+// firstToKeep returns the index of the oldest backup that stays. That is never after the last one that lacks no block,
+// since it may have the only copy of a block that later ones could not read.
+func (w *Writer) firstToKeep(ctx context.Context, ids []string, keep int) (int, error) {
+	first := max(len(ids)-keep, 0)
+	for i, id := range slices.Backward(ids) {
+		m, err := w.repo.readManifest(ctx, id)
+		if err != nil && !isDamage(err) { // findGarbage reports damage
+			return 0, err
+		}
+		if err != nil || m.MissingBlocks == 0 {
+			return min(first, i), nil
+		}
+	}
+	return 0, nil
 }
 
 // shortenCatalog calls remove when the catalog no longer lists the backups that go. A full disk has no room for the new

@@ -28,6 +28,8 @@ type Report struct {
 type Verdict struct {
 	ID      string `json:"id"`
 	Problem string `json:"problem,omitempty"` // the first that was found
+	// MissingBlocks is that of its [Manifest].
+	MissingBlocks int64 `json:"missing_blocks,omitzero"`
 }
 
 // A verification is one run of Verify.
@@ -70,7 +72,7 @@ func (r *Repository) Verify(ctx context.Context, progress *Progress) (Report, er
 	}
 	for _, id := range l.known() {
 		verdict := Verdict{ID: id}
-		if err := v.checkBackup(ctx, id); isDamage(err) {
+		if err := v.checkBackup(ctx, &verdict); isDamage(err) {
 			if r.pruned(ctx, id) {
 				continue
 			}
@@ -202,12 +204,14 @@ func (v *verification) checkObject(ctx context.Context, o *checkedObject) error 
 }
 
 // checkBackup returns the first reason why a backup cannot be restored, and notes all its objects that are missing.
-func (v *verification) checkBackup(ctx context.Context, id string) error {
+func (v *verification) checkBackup(ctx context.Context, verdict *Verdict) error {
+	id := verdict.ID
 	m, err := v.readManifest(ctx, id)
 	if err != nil {
 		return err
 	}
 	var problems []error
+	verdict.MissingBlocks = m.MissingBlocks
 	for _, o := range m.objects() {
 		if checked := v.objects[o.Name]; checked != nil && checked.err != nil {
 			problems = append(problems, checked.err)

@@ -161,9 +161,11 @@ func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (ow
 func attrOf(a *dcpb.DataAttr) file.Attr {
 	return file.Attr{
 		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
-		Size: a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
+		Layout: file.Layout(a.GetLayout()),
+		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
+		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(), Quotas: file.NewQuotas(a.GetQuotas()),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
-		Settings: settingsOf(a.GetSettings()),
+		Settings: a.GetSettings().Settings(),
 	}
 }
 
@@ -393,6 +395,7 @@ type removal func(dcpb.DataClient, context.Context, *dcpb.DataUnlinkRequest, ...
 
 func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
 	q := &dcpb.DataUnlinkRequest{Parent: uint64(dir), Name: []byte(name), Dir: rmdir, Now: d.now()}
+	q.Discard = dcpb.NewDataDiscard(file.DiscardOf(ctx))
 	own, out, err := d.change(ctx, inos, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return call(s, ctx, q)
@@ -405,6 +408,7 @@ func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir fi
 func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32) (gone file.Ino, err error) {
 	q := &dcpb.DataRenameRequest{
 		Parent: uint64(dir), Name: []byte(name), NewParent: uint64(newDir), NewName: []byte(newName), Flags: flags, Now: d.now(),
+		Discard: dcpb.NewDataDiscard(file.DiscardOf(ctx)),
 	}
 	moved, replaced := d.cacheOf(dir).named(dir, name), d.cacheOf(newDir).named(newDir, newName)
 	inos := []file.Ino{dir, newDir, moved, replaced}

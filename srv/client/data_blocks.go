@@ -107,9 +107,9 @@ func (d *Data) nodes() []dc.NodeID {
 
 // candidates orders this node's peers for a new block: this one, then the others in random order, then suspects, then
 // those that had no room a moment ago. Of equals, those come first that fail together least.
-func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers) }
+func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers, replicas) }
 
-func (d *Data) order(peers []dc.NodeID) []dc.NodeID {
+func (d *Data) order(peers []dc.NodeID, copies int) []dc.NodeID {
 	nodes := slices.Clone(peers)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	class := make(map[dc.NodeID]int, len(nodes))
@@ -121,25 +121,25 @@ func (d *Data) order(peers []dc.NodeID) []dc.NodeID {
 	}
 	slices.SortStableFunc(nodes, func(a, b dc.NodeID) int { return class[a] - class[b] })
 	if d.cfg.Domain != nil {
-		d.spread(nodes, class)
+		d.spread(nodes, class, copies)
 	}
 	return nodes
 }
 
 // spread puts nodes of one class that share least with those before them before the others, for as many as a block has.
-func (d *Data) spread(nodes []dc.NodeID, class map[dc.NodeID]int) {
+func (d *Data) spread(nodes []dc.NodeID, class map[dc.NodeID]int, copies int) {
 	shared := func(n dc.NodeID, before []dc.NodeID) (pairs int) {
 		zone, rack := d.cfg.Domain(n)
 		for _, o := range before {
 			if z, r := d.cfg.Domain(o); z == zone {
-				if pairs += replicas; r == rack { // a zone counts for more than all racks
+				if pairs += copies; r == rack { // a zone counts for more than all racks
 					pairs++
 				}
 			}
 		}
 		return pairs
 	}
-	for i := 1; i < min(replicas, len(nodes)); i++ {
+	for i := 1; i < min(copies, len(nodes)); i++ {
 		best, least := i, shared(nodes[i], nodes[:i])
 		for j := i + 1; j < len(nodes) && least > 0 && (class[nodes[j]] == class[nodes[i]]); j++ {
 			if s := shared(nodes[j], nodes[:i]); s < least {
@@ -171,6 +171,7 @@ func (d *Data) rank(n dc.NodeID) int {
 // WriteBlock stores data, which nobody may change afterwards, as a new block on three nodes, or as many as there are, and tells where it is.
 // It returns once two have it and the third has, has failed, is slow, or was a moment ago; a node that fails is replaced by another. dc.NoSpace
 // if too few have room, dc.Unavailable if too few answer until ctx ends; then it tells where the block is nevertheless, for [Data.DiscardBlocks].
+// [file.WithLayout] sets another number of nodes.
 func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
 	return d.writeBlock(ctx, ino, data, false)
 }
@@ -186,9 +187,12 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 	default:
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
-	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync}, d.c.Clock()
+	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync, file.LayoutOf(ctx)}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
+		for errors.Is(err, dc.NoSpace) && d.AwaitTrash(ctx, began) {
+			l, err = d.place(ctx, b)
+		}
 		return err
 	})
 	l.WrittenMs = began
@@ -214,9 +218,9 @@ func persist(ctx context.Context, attempt func(context.Context) error) error {
 // place asks each node once at most to store a block.
 func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	const op = "block.write"
-	placement := d.placement()
-	id, nodes, spare := b.id, d.order(placement.peers), placement.spare
-	enough, want := min(enoughNodes, len(nodes)), min(replicas, len(nodes))
+	placement, copies := d.placement(), b.layout.Replicas()
+	id, nodes, spare := b.id, d.order(placement.peers, copies), placement.spare
+	enough, want := min(enoughNodes, copies, len(nodes)), min(copies, len(nodes))
 	if enough == 0 {
 		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node with a block store is known")
 	}
@@ -246,7 +250,7 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	for range want {
 		next()
 	}
-	l := file.Location{Block: id, Bytes: len(b.data)}
+	l := file.Location{Block: id, Bytes: len(b.data), Layout: b.layout}
 	var errs []error
 	var late <-chan time.Time
 	for len(running) > 0 {

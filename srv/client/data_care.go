@@ -164,7 +164,7 @@ func (d *Data) HaveBlocks(ctx context.Context, n dc.NodeID, ids []file.BlockID) 
 func (d *Data) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []file.Fetch) (each []error, err error) {
 	q := &dcpb.BlockFetchRequest{}
 	for _, b := range blocks {
-		f := &dcpb.BlockFetch{Block: b.Block.Bytes(), Size: uint32(b.Bytes)}
+		f := &dcpb.BlockFetch{Block: b.Block.Bytes(), Size: uint32(b.Bytes), Uncompressed: b.Uncompressed}
 		for _, n := range b.From {
 			f.Nodes = append(f.Nodes, uint64(n))
 		}
@@ -265,6 +265,8 @@ func addCare(sum, c *dcpb.DataCareReply) {
 		i, found := slices.BinarySearchFunc(sum.Copies, n, func(a, b *dcpb.DataCopies) int { return cmp.Compare(a.Copies, b.Copies) })
 		if found {
 			sum.Copies[i].Blocks += n.Blocks
+			sum.Copies[i].Custom += n.Custom
+			sum.Copies[i].CustomFew += n.CustomFew
 		} else {
 			sum.Copies = slices.Insert(sum.Copies, i, n)
 		}

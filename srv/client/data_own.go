@@ -80,6 +80,8 @@ func (c *fileCache) moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) [
 		return nil
 	case q.Flags&unix.RENAME_WHITEOUT != 0:
 		from.unknown = true // the reply does not name the whiteout
+	case q.Discard.GetRestoring():
+		from.unknown = true // what was replaced may have gone to that directory
 	}
 	to.unknown = moved == 0
 	return []named{from, to}

@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 
+	"google.golang.org/grpc"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
@@ -15,7 +17,7 @@ func (d *Data) Permit(ctx context.Context, a file.Access) (path string, err erro
 	err = d.query(ctx, a.Ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Permit(ctx, &dcpb.DataPermitRequest{
 			Header: h, Ino: uint64(a.Ino), Below: []byte(a.Name), Access: uint32(a.Want), Subtree: a.Subtree,
-			Block: a.Block, FileOff: a.Off,
+			Block: a.Block, FileOff: a.Off, Snapshot: uint64(a.Snapshot),
 		})
 		return err
 	})
@@ -24,10 +26,23 @@ func (d *Data) Permit(ctx context.Context, a file.Access) (path string, err erro
 
 // Ancestors returns the encoded inodes of a directory and of some above it. It asks as the daemon.
 func (d *Data) Ancestors(ctx context.Context, dir file.Ino) ([][]byte, error) {
+	return d.above(ctx, dir, dcpb.DataClient.Ancestors)
+}
+
+// Lineage is Ancestors for the paths of changes.
+func (d *Data) Lineage(ctx context.Context, dir file.Ino) ([][]byte, error) {
+	return d.above(ctx, dir, dcpb.DataClient.Lineage)
+}
+
+type ancestorsCall func(
+	dcpb.DataClient, context.Context, *dcpb.DataStatRequest, ...grpc.CallOption,
+) (*dcpb.DataAncestorsReply, error)
+
+func (d *Data) above(ctx context.Context, dir file.Ino, call ancestorsCall) ([][]byte, error) {
 	var out *dcpb.DataAncestorsReply
 	ctx = dc.WithPrincipal(ctx, dc.System(d.c.Node()))
 	err := d.query(ctx, dir, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Ancestors(ctx, &dcpb.DataStatRequest{Header: h, Ino: uint64(dir)})
+		out, err = call(s, ctx, &dcpb.DataStatRequest{Header: h, Ino: uint64(dir)})
 		return err
 	})
 	return out.GetInodes(), err

@@ -33,7 +33,8 @@ type newBlock struct {
 	data []byte
 	sums file.Sums
 	// sync has the first two nodes sync a small block as they take it, which saves two calls. The third does within a second.
-	sync bool
+	sync   bool
+	layout file.Layout
 }
 
 // A delivery is a block on its way to its nodes, once.
@@ -87,6 +88,7 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *delivery, tell func(
 		tell = c.orPassed(ctx, tell)
 	}
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
+	q.Uncompressed = b.layout.Uncompressed()
 	if len(b.data) <= smallBlock {
 		if err := d.putSmall(ctx, n, q, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
 			tell(err)
@@ -128,7 +130,7 @@ func (c *chain) orPassed(ctx context.Context, tell func(error)) func(error) {
 }
 
 func (d *Data) putOwn(b *delivery) error {
-	if err := d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums); err != nil || !slices.Contains(b.syncing, d.c.Node()) {
+	if err := d.storeOwn(b.newBlock); err != nil || !slices.Contains(b.syncing, d.c.Node()) {
 		return err
 	}
 	err := d.cfg.Store.Sync()
@@ -136,6 +138,13 @@ func (d *Data) putOwn(b *delivery) error {
 		b.synced.Add(1)
 	}
 	return err
+}
+
+func (d *Data) storeOwn(b *newBlock) error {
+	if store, ok := d.cfg.Store.(interface{ PutBlock(file.BlockPut) error }); ok && b.layout.Uncompressed() {
+		return store.PutBlock(file.BlockPut{Block: b.id, Ino: b.ino, Data: b.data, Sums: b.sums, Uncompressed: true})
+	}
+	return d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums)
 }
 
 func (d *Data) putSmall(ctx context.Context, n dc.NodeID, q *dcpb.BlockPutRequest, b *delivery) error {
@@ -170,6 +179,7 @@ func (d *Data) PassBlock(ctx context.Context, n dc.NodeID, first *dcpb.BlockPutR
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, dc.System(d.c.Node())), putTimeout)
 	defer cancel()
 	q := &dcpb.BlockPutRequest{Block: first.Block, Ino: first.Ino, Size: first.Size, Sums: first.Sums}
+	q.Uncompressed = first.Uncompressed
 	return finish(d.put(ctx, n, q, func(yield func([]byte) bool) {
 		for {
 			select {

@@ -258,7 +258,7 @@ func (d *Data) readPart(
 	request := func(h *dcpb.Header) *dcpb.BlockReadRequest {
 		q := &dcpb.BlockReadRequest{Header: h, Block: id.Bytes(), Off: off, Len: uint32(bytes), Verifies: true}
 		if d.cfg.Worker {
-			q.Ino, q.FileOff = uint64(ino), file.OffsetOf(ctx)
+			q.Ino, q.FileOff, q.Snapshot = uint64(ino), file.OffsetOf(ctx), uint64(file.SnapshotOf(ctx))
 		}
 		return q
 	}

@@ -63,7 +63,8 @@ func (d *Data) MakeDurable(ctx context.Context, ino file.Ino, l file.Location, d
 	err := persist(ctx, func(ctx context.Context) error {
 		err := d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
 		if err != nil && ctx.Err() == nil {
-			if again, failed := d.place(ctx, &newBlock{id: l.Block, ino: ino, data: data, sums: file.Sum(0, data)}); failed == nil {
+			b := &newBlock{id: l.Block, ino: ino, data: data, sums: file.Sum(0, data), layout: l.Layout}
+			if again, failed := d.place(ctx, b); failed == nil {
 				l.Nodes = again.Nodes
 			}
 		}

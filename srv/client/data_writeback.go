@@ -72,10 +72,11 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 	if err := d.c.cfg.Format012.Check(); err != nil {
 		return err
 	}
-	q := &dcpb.DataConfigureRequest{Ino: uint64(dir), Settings: &dcpb.DataSettings{}, Now: d.now()}
-	if s.Writeback != file.Inherited {
-		q.Settings.Writeback = new(s.Writeback == file.On)
+	if nodes := len(d.nodes()); int(s.Replicas) > max(nodes, file.Replicas) {
+		return dc.Errorf(dc.Invalid, "", "", "%d copies need as many nodes, but only %d can take blocks now",
+			s.Replicas, nodes)
 	}
+	q := &dcpb.DataConfigureRequest{Ino: uint64(dir), Settings: dcpb.NewDataSettings(s), Now: d.now()}
 	call := func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Configure(ctx, q)
@@ -83,13 +84,6 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 	own, out, err := d.change(ctx, []file.Ino{dir}, call)
 	own.end(out, err, nil)
 	return err
-}
-
-func settingsOf(m *dcpb.DataSettings) file.Settings {
-	if m == nil {
-		return file.Settings{}
-	}
-	return file.Settings{Writeback: file.SwitchOf(m.Writeback)}
 }
 
 // mutate runs a mutation on the group's leader, with this node's lease connection.
@@ -162,9 +156,10 @@ func Conditional(ctx context.Context) bool {
 }
 
 // NameBlock gives data an id without storing it; see [Data.StoreBlocks]. The node must have a store.
-func (d *Data) NameBlock(data []byte) file.Location {
+func (d *Data) NameBlock(data []byte, layout file.Layout) file.Location {
 	return file.Location{
 		Block: d.cfg.Store.NewID(), Bytes: len(data), Nodes: []dc.NodeID{d.c.Node()}, Durable: true, Unstored: data,
+		Layout: layout,
 	}
 }
 
@@ -182,7 +177,7 @@ func (d *Data) StoreBlocks(ctx context.Context, blocks []*file.Location, inos []
 			l.Block, l.WrittenMs = d.cfg.Store.NewID(), now
 		}
 		all.Go(func() error {
-			b := &newBlock{id: l.Block, ino: inos[i], data: l.Unstored, sums: file.Sum(0, l.Unstored)}
+			b := &newBlock{id: l.Block, ino: inos[i], data: l.Unstored, sums: file.Sum(0, l.Unstored), layout: l.Layout}
 			return persist(ctx, func(ctx context.Context) error {
 				placed, err := d.place(ctx, b)
 				l.Nodes, extents[i] = placed.Nodes, file.Extent{Block: l.Block, Nodes: placed.Nodes}

@@ -51,6 +51,8 @@ type KVPut struct {
 	// IfRevision, if not zero, makes the put dc.Conflict unless the value is of that revision. It is dc.Unsupported
 	// while a node runs release 0.11.
 	IfRevision dc.Revision
+	// Undo, with IfRevision, puts back what a failed replacement has replaced. It may exceed the quota.
+	Undo bool
 }
 
 // KVPair is a key and its value.
@@ -266,7 +268,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 				return c.Put(ctx, &dcpb.KVPutRequest{
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
-					IfRevision: uint64(p.IfRevision), Replacement: replacement,
+					IfRevision: uint64(p.IfRevision), Replacement: replacement, Undo: p.Undo,
 				})
 			})
 			return new(kvRow(reply.GetRow())), err
@@ -279,8 +281,9 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 		with := convoyKeyOf(ctx, t.ID, g)
 		with.continues = continues
 		put := &command.KVPut{
-			IfRevision: uint64(p.IfRevision),
-			Key:        []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
+			IfRevision: uint64(p.IfRevision), Undo: p.Undo && p.IfRevision != 0,
+			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), // it may outlast this call
+			Offset: uint64(p.Offset), Exclusive: p.Exclusive,
 			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
 		}
 		row, err = k.puts.ask(ctx, k.c, with, step[command.KVPut]{put, replacement}, size, alone)

@@ -199,7 +199,7 @@ func (k *KV) Groups(ctx context.Context, want int) (reply *dcpb.MetaGroupsReply,
 
 // Carry has a command applied in a group, once, in the daemon's name.
 func (k *KV) Carry(ctx context.Context, g dc.GroupID, c *command.KVCommand) (*command.KVResult, error) {
-	ctx, cancel := context.WithTimeout(dc.WithFence(dc.WithPrincipal(ctx, dc.System(k.c.Node())), dc.Fence{}), dc.OpTimeout)
+	ctx, cancel := context.WithTimeout(k.c.asDaemon(ctx), dc.OpTimeout)
 	defer cancel()
 	return kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
 		return cc.Carry(ctx, &dcpb.KVCarryRequest{Header: h, Command: c})

@@ -17,15 +17,16 @@ const kindTable = "table"
 type KVStat struct {
 	Rows, Bytes uint64
 	// Revision is at or after every change that was acknowledged before. Of a table with history or versions, no change will come at it or before.
-	Revision dc.Revision
-	ModTime  time.Time
-	TTL      time.Duration // of rows that are made or replaced; 0: for ever
-	History  time.Duration // for how long it keeps what it was
-	Oldest   dc.Revision   // with History: that can be read
-	Outdated bool          // some node runs a version before 0.6
-	Hashed   bool
-	Settings KVSettings // all zero while some node runs a version before 0.7
-	Ranges   []KVRange  // in order; at least one
+	Revision   dc.Revision
+	ModTime    time.Time
+	TTL        time.Duration // of rows that are made or replaced; 0: for ever
+	History    time.Duration // for how long it keeps what it was
+	Oldest     dc.Revision   // with History: that can be read
+	Outdated   bool          // some node runs a version before 0.6
+	Hashed     bool
+	Settings   KVSettings // all zero while some node runs a version before 0.7
+	Ranges     []KVRange  // in order; at least one
+	Safeguards Safeguards
 }
 
 // KVSettings are those of a table beside its time to live and its history. In a change, zero leaves one as it is.
@@ -206,6 +207,7 @@ func (k *KV) TableStat(ctx context.Context, t Descriptor) (st KVStat, err error)
 func (k *KV) statOf(t Descriptor, said map[dc.GroupID]*dcpb.KVStatReply, ranges []*dcpb.KVRangeInfo) KVStat {
 	home := said[t.Group]
 	st := KVStat{TTL: time.Duration(home.TtlMs) * time.Millisecond, History: time.Duration(home.GetHistoryMs()) * time.Millisecond, Outdated: home.HistoryMs == nil, Hashed: home.Hashed}
+	st.Safeguards = safeguardsOf(home.Safeguards)
 	if s := home.Settings; s != nil {
 		st.Settings = KVSettings{Versions: s.GetVersions(), Auto: s.Auto, RangeBytes: s.GetRangeBytes(), RangeLoad: s.GetRangeLoad()}
 	}

@@ -124,6 +124,7 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 		}
 		results, err := t.change(ctx, via, &command.TopicCommand{
 			Topic: d.ID, Op: &command.TopicCommand_Publish{Publish: &command.TopicPublish{SettingsVersion: l.set.Version, Parts: p.parts}},
+			Quotas: p.otherQuotas(),
 		})
 		if err == nil {
 			p.tell(messages, results[via].Offsets, results)

@@ -27,6 +27,8 @@ type TopicSettings struct {
 	Temporary      time.Duration // the topic is dropped so long after the last Set; 0: never
 	// HoldUnterminated makes a line without a newline wait for its end or the close, however long that takes.
 	HoldUnterminated bool
+	// Safeguards are changed by [Topics.SetSafeguards], not by [Topics.Set].
+	Safeguards Safeguards
 }
 
 func millis(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
@@ -38,7 +40,7 @@ func (l *layout) settings() TopicSettings {
 	return TopicSettings{
 		Partitions: int(l.partitions()), Framing: message.Framing(s.Framing), Key: s.Key, Retention: millis(s.RetentionMs), RetentionBytes: s.RetentionBytes,
 		Compact: millis(s.CompactMs), Dedupe: cmp.Or(millis(s.DedupeMs), dc.TopicDedupe), SegmentBytes: cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes), Temporary: millis(s.TemporaryMs),
-		HoldUnterminated: s.HoldUnterminated,
+		HoldUnterminated: s.HoldUnterminated, Safeguards: safeguardsOf(s.Safeguards),
 	}
 }
 
@@ -136,6 +138,7 @@ type TopicStat struct {
 	Settings       TopicSettings
 	Partitions     []TopicPartition
 	ConsumerGroups uint64
+	UsedBytes      uint64 // what counts towards its quota, if it has one
 }
 
 // TopicPartition is how a partition stands.
@@ -170,10 +173,12 @@ func (t *Topics) Stat(ctx context.Context, d Descriptor) (st TopicStat, err erro
 // statAll also tells whether all groups have granted a short lease.
 func (t *Topics) statAll(ctx context.Context, d Descriptor, o statOptions) (st TopicStat, leased bool, err error) {
 	var refused atomic.Bool
+	var used atomic.Uint64
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	err = t.withLayout(ctx, d, func(l *layout) error {
 		st = TopicStat{Settings: l.settings(), Partitions: make([]TopicPartition, l.partitions())}
+		used.Store(0)
 		return together(len(l.groups), func(i int) error {
 			reply, err := t.stat(ctx, d, l.groups[i], o)
 			if err == nil {
@@ -185,6 +190,7 @@ func (t *Topics) statAll(ctx context.Context, d Descriptor, o statOptions) (st T
 			if !reply.ShortLease {
 				refused.Store(true)
 			}
+			used.Add(reply.UsedBytes)
 			if i == 0 {
 				st.ConsumerGroups = reply.State.ConsumerGroups
 			}
@@ -194,6 +200,7 @@ func (t *Topics) statAll(ctx context.Context, d Descriptor, o statOptions) (st T
 			return nil
 		})
 	})
+	st.UsedBytes = used.Load()
 	return st, !refused.Load(), wrap(err, "topic.stat", d.Name)
 }
 

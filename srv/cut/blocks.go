@@ -14,6 +14,8 @@ type Block struct {
 	ID    file.BlockID
 	Size  int
 	Nodes []dc.NodeID // that had it at the cut
+	// Optional says that its owner has chosen fewer copies than the default. Its loss must not cost others a backup.
+	Optional bool
 }
 
 // Blocks calls fn once for each block of the cut, in the order of their ids. It can be called again. An error of fn
@@ -38,9 +40,10 @@ func (c *Cut) Blocks(ctx context.Context, fn func(Block) error) error {
 		if first == nil {
 			return nil
 		}
-		b := Block{ID: first.ID, Size: first.Size}
+		b := Block{ID: first.ID, Size: first.Size, Optional: true}
 		for _, l := range lists { // while a slot moves, two groups have its blocks
 			if len(l.page) > 0 && l.page[0].ID == b.ID {
+				b.Optional = b.Optional && l.page[0].Optional
 				b.Nodes, l.page = append(b.Nodes, l.page[0].Nodes...), l.page[1:]
 			}
 		}
@@ -77,7 +80,7 @@ func (l *blockList) fill(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		block := Block{ID: id, Size: int(b.Size)}
+		block := Block{ID: id, Size: int(b.Size), Optional: b.Optional}
 		for _, n := range b.Nodes {
 			block.Nodes = append(block.Nodes, dc.NodeID(n))
 		}
@@ -88,8 +91,9 @@ func (l *blockList) fill(ctx context.Context) error {
 
 // ReadBlock returns the content of a block, verified against its writer's checksums. It finds copies that have moved
 // since the cut. Call it from several goroutines for speed. The error names the block if no node has an intact copy.
+// An optional block is then returned empty.
 func (c *Cut) ReadBlock(ctx context.Context, b Block) ([]byte, error) {
-	block := &cutpb.Block{Id: b.ID.Bytes(), Size: uint32(b.Size)}
+	block := &cutpb.Block{Id: b.ID.Bytes(), Size: uint32(b.Size), Optional: b.Optional}
 	for _, n := range b.Nodes {
 		block.Nodes = append(block.Nodes, uint64(n))
 	}

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -84,6 +85,12 @@ func namesOf(c *command.DataCommand) [][]byte {
 		return [][]byte{op.Unlink.Name}
 	case *command.DataCommand_Rename:
 		return [][]byte{op.Rename.Name, op.Rename.NewName}
+	case *command.DataCommand_CloneTree:
+		var names [][]byte
+		for _, e := range op.CloneTree.Entries {
+			names = append(names, e.Name)
+		}
+		return names
 	}
 	return nil
 }
@@ -160,6 +167,11 @@ func (x *crossing) lack(ctx context.Context) (lack *data.Lack, err error) {
 }
 
 func (x *crossing) borrow(ctx context.Context, lack *data.Lack) error {
+	for _, name := range lack.Names {
+		if !slices.ContainsFunc(x.names, func(n []byte) bool { return bytes.Equal(n, name) }) {
+			x.names = append(x.names, name)
+		}
+	}
 	if lack.Name != nil {
 		x.names = append(x.names, lack.Name)
 	}
@@ -167,7 +179,7 @@ func (x *crossing) borrow(ctx context.Context, lack *data.Lack) error {
 		return errTaken
 	}
 	l := &command.DataLend{Id: rand.Uint64(), Home: x.home, Round: x.c.Round, Ino: uint64(lack.Ino), Names: x.names}
-	if more := len(x.c.Loans) - singleLoans; more >= 0 {
+	if more := len(x.c.Loans) - singleLoans; more >= 0 && lack.Names == nil {
 		l.Above = 4 << min(more, 8)
 	}
 	limit, m := askTimeout, x.c.GetMake()
@@ -218,7 +230,7 @@ func settlement(s *command.DataSettle) *command.DataCommand {
 func unknown(err error) bool {
 	switch dc.KindOf(err) {
 	case dc.Invalid, dc.NotFound, dc.Exists, dc.NotEmpty, dc.NotDir, dc.IsDir, dc.Denied, dc.NotOwner, dc.TooLarge, dc.NameTooLong, dc.NoSpace, dc.Stale,
-		dc.Unsupported, dc.TooManyLinks, dc.WrongEpoch:
+		dc.Unsupported, dc.TooManyLinks, dc.WrongEpoch, dc.OverQuota:
 		return false
 	}
 	return true

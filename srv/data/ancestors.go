@@ -54,10 +54,20 @@ type location struct {
 
 // climb goes from a name of the inode up to the root.
 func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _ error) {
-	if c.access.Ino == file.Root {
+	names := []string{link.Name}
+	loneFile := c.access.Ino == c.snapshotRoot && c.inode.Mode&file.TypeMask != file.Dir // the source of a clone
+	if c.access.Snapshot != 0 && !loneFile {
+		switch inside, err := c.climbSnapshot(ctx, link, &at); {
+		case errors.Is(err, errDetached): // it gives no access, but a rule may still deny the file under that name
+			at.closed = c.notInSnapshot()
+		case err != nil:
+			return at, err
+		default:
+			names, link.Dir = inside, c.snapshotRoot
+		}
+	} else if c.access.Ino == file.Root {
 		return location{path: treeName}, nil
 	}
-	names := []string{link.Name}
 	for dir := link.Dir; len(names) < file.MaxDepthChecked; {
 		above, err := c.ancestors(ctx, dir)
 		if err != nil {
@@ -67,11 +77,7 @@ func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _
 			break
 		}
 		for _, in := range above {
-			if c.modes && !data.May(in, c.who, data.WantExec) {
-				at.closed = dc.Errorf(dc.Denied, "", c.access.Ino.String(),
-					"uid %d may not search a directory above it (%s, %s)", c.p.UID, file.Ino(in.Ino), permOf(in))
-			}
-			at.unlisted = at.unlisted || onWorker(c.p) && !data.May(in, c.who, data.WantRead)
+			c.pass(in, &at)
 			if file.Ino(in.Ino) == file.Root {
 				names = append(names, treeName)
 				slices.Reverse(names)
@@ -82,6 +88,15 @@ func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _
 		}
 	}
 	return at, errDetached
+}
+
+// pass notes what the caller may not do in a directory on the way.
+func (c *accessCheck) pass(in *command.DataInode, at *location) {
+	if c.modes && !data.May(in, c.who, data.WantExec) {
+		at.closed = dc.Errorf(dc.Denied, "", c.access.Ino.String(),
+			"uid %d may not search a directory above it (%s, %s)", c.p.UID, file.Ino(in.Ino), permOf(in))
+	}
+	at.unlisted = at.unlisted || onWorker(c.p) && !data.May(in, c.who, data.WantRead)
 }
 
 // ancestors returns dir and some directories above it, or none if dir is gone. They must not be changed.
@@ -107,6 +122,13 @@ func (c *accessCheck) ancestors(ctx context.Context, dir file.Ino) (above []*com
 	if err != nil {
 		return nil, err
 	}
+	if above, err = decodeAncestors(dir, rows); err == nil {
+		c.s.foreign.put(dir, above, asked)
+	}
+	return above, err
+}
+
+func decodeAncestors(dir file.Ino, rows [][]byte) (above []*command.DataInode, _ error) {
 	for _, row := range rows {
 		in := &command.DataInode{}
 		if err := command.Unmarshal(row, in); err != nil {
@@ -114,7 +136,6 @@ func (c *accessCheck) ancestors(ctx context.Context, dir file.Ino) (above []*com
 		}
 		above = append(above, in)
 	}
-	c.s.foreign.put(dir, above, asked)
 	return above, nil
 }
 

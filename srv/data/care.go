@@ -130,7 +130,7 @@ type care struct {
 // counts is what status tells.
 type counts struct {
 	blocks, bytes    uint64
-	copies           map[int]uint64
+	copies           map[copyCount]uint64
 	lost, short      uint64
 	lostBlocks       []file.BlockID
 	wanted           int
@@ -160,7 +160,7 @@ func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
 		wakeScanner: make(chan struct{}, 1), wakeWorker: make(chan struct{}, 1),
 		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
 		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
-		retry: retryFirst, status: counts{copies: map[int]uint64{}, recentAt: time.Now()},
+		retry: retryFirst, status: counts{copies: map[copyCount]uint64{}, recentAt: time.Now()},
 	}
 	c.view.Store(&memberView{})
 	return c

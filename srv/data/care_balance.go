@@ -132,6 +132,6 @@ func (c *care) shift(h held, from, to dc.NodeID) (task, bool) {
 		return task{}, false
 	}
 	t := task{block: h.Block, bytes: h.Bytes, class: classBalance, copies: len(h.Nodes), target: to, from: h.up, was: h.Nodes, now: slices.Clone(h.Nodes)}
-	t.now[i] = to
+	t.now[i], t.layout = to, h.Layout
 	return t, true
 }

@@ -185,6 +185,9 @@ func (c *care) buildIndex(ctx context.Context) {
 // hear takes in committed events. It runs on the apply path.
 func (c *care) hear(events []any) {
 	for _, e := range events {
+		if w, ok := e.(data.CopiesWanted); ok {
+			c.hearWanted(w)
+		}
 		placed, ok := e.(data.Placed)
 		if !ok {
 			continue

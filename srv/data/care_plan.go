@@ -19,6 +19,7 @@ import (
 type task struct {
 	block  file.BlockID
 	bytes  int
+	layout file.Layout
 	class  int
 	copies int // good ones, before
 	target dc.NodeID
@@ -46,7 +47,7 @@ func (c *care) round(ctx context.Context) error {
 	c.mu.Lock()
 	c.scanning, c.recount, c.dueAt = true, false, time.Now().Add(roundEvery)
 	c.mu.Unlock()
-	n, began := counts{copies: map[int]uint64{}, wanted: c.wanted()}, time.Now()
+	n, began := counts{copies: map[copyCount]uint64{}, wanted: c.wanted()}, time.Now()
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -112,7 +113,7 @@ func (c *care) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) 
 	}
 }
 
-// wanted is how many copies a block should have: three, or as many as there are nodes that are to stay.
+// wanted is how many copies a block should have by default: three, or as many as there are nodes that are to stay.
 func (c *care) wanted() int { return min(c.view.Load().staying, file.Replicas) }
 
 // page reads blocks, up to limit of those after from or those of ids, and asks the nodes that are up for them.
@@ -282,14 +283,14 @@ func (c *care) count(n *counts, h held) {
 	keep := keep(c.members, h)
 	n.blocks++
 	n.bytes += uint64(h.Bytes)
-	n.copies[len(keep)]++
+	n.copies[copyCount{len(keep), h.Layout.Replicas()}]++
 	if len(h.up) == 0 {
 		n.lost++
 		if len(n.lostBlocks) < maxLostNamed {
 			n.lostBlocks = append(n.lostBlocks, h.Block)
 		}
 	}
-	if len(keep) < file.Replicas && len(h.bad) == 0 {
+	if len(keep) < h.Layout.Replicas() && len(h.bad) == 0 {
 		if _, ok := c.target(h, keep, h.Nodes); !ok {
 			n.short++
 		}
@@ -313,7 +314,7 @@ func (c *care) dueAfterLocked(d time.Duration) {
 // dropped in the place of which there is not another already, but what is bad, or on nodes that are gone.
 func (c *care) plan(h held) (task, bool) {
 	keep := keep(c.members, h)
-	t := task{block: h.Block, bytes: h.Bytes, copies: len(keep), from: h.up, was: h.Nodes}
+	t := task{block: h.Block, bytes: h.Bytes, layout: h.Layout, copies: len(keep), from: h.up, was: h.Nodes}
 	if len(h.up) == 0 {
 		return t, false
 	}
@@ -325,12 +326,12 @@ func (c *care) plan(h held) (task, bool) {
 		if !c.accepts(h, n, time.Now()) {
 			continue
 		}
-		if t.target = n; len(keep) >= file.Replicas {
+		if t.target = n; len(keep) >= h.Layout.Replicas() {
 			t.class = classInPlace
 		}
 		return t, true
 	}
-	if len(keep) < file.Replicas {
+	if len(keep) < h.Layout.Replicas() {
 		if to, ok := c.target(h, keep, h.Nodes); ok {
 			c.replace(&t, h, keep, to)
 			return t, true
@@ -367,9 +368,8 @@ func (c *care) tidy(t task, h held, keep []dc.NodeID) (task, bool) {
 				staying++
 			}
 		}
-		if staying >= file.Replicas {
-			t.class, t.now = classSurplus, drop(h.Nodes, n)
-			return t, true
+		if staying >= h.Layout.Replicas() {
+			return c.shrink(t, h, drop(h.Nodes, n)), true
 		}
 		if to, ok := c.target(h, rest, h.Nodes); ok {
 			t.class, t.target, t.now = classDrain, to, slices.Clone(h.Nodes)
@@ -384,9 +384,8 @@ func (c *care) tidy(t task, h held, keep []dc.NodeID) (task, bool) {
 			return t, true
 		}
 	}
-	if len(keep) == len(h.up) && len(keep) > file.Replicas {
-		t.now = drop(h.Nodes, c.worst(keep))
-		return t, true
+	if len(keep) == len(h.up) && len(keep) > h.Layout.Replicas() {
+		return c.shrink(t, h, c.withoutSurplus(h, keep)), true
 	}
 	return t, false
 }

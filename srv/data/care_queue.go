@@ -82,7 +82,7 @@ func (c *care) enqueue(h held) {
 	old := c.entries[h.Block]
 	if old != nil && old.running {
 		leaving := slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return c.members[n].leaving() })
-		old.again = old.again || leaving || len(h.bad) > 0
+		old.again = old.again || leaving || len(h.bad) > 0 || h.Layout != old.Layout
 		return
 	}
 	if old != nil && slices.ContainsFunc(old.bad, func(n dc.NodeID) bool { return slices.Contains(h.up, n) }) {
@@ -125,7 +125,8 @@ func (c *care) postponeLocked(h held) {
 		return
 	}
 	keep := keep(c.members, h)
-	needy := len(keep) < file.Replicas || slices.ContainsFunc(keep, func(n dc.NodeID) bool { return c.members[n].Drain })
+	needy := len(keep) < h.Layout.Replicas() ||
+		slices.ContainsFunc(keep, func(n dc.NodeID) bool { return c.members[n].Drain })
 	sourceless := !slices.ContainsFunc(h.up, func(n dc.NodeID) bool { return c.members[n].Up })
 	obstacle := sourceless || len(h.bad) > 0 || time.Now().Before(c.avoidUntil)
 	if len(h.excluded) > 0 || needy && len(keep) > 0 && obstacle {

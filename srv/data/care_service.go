@@ -102,26 +102,6 @@ func (s *Service) caring(op string, h *dcpb.Header) (*care, error) {
 	return nil, dc.Errorf(dc.Unavailable, op, "", "this node has only just become the group's leader; try again")
 }
 
-// thin has blocks looked at that were written to fewer nodes than they should be on.
-func (s *Service) thin(g dc.GroupID, blocks ...*dcpb.DataLocation) {
-	t := s.leaders.Of(g)
-	if t == nil || t.care == nil {
-		return
-	}
-	enough := t.care.enough()
-	for _, b := range blocks {
-		if len(b.GetNodes()) >= enough {
-			continue
-		}
-		if id, err := file.ParseBlockID(b.GetBlock()); err == nil {
-			t.care.note(id, 0)
-		}
-	}
-}
-
-// enough is how many copies a block can have now.
-func (c *care) enough() int { return min(c.view.Load().open, file.Replicas) }
-
 // hasRemoved tells whether a node has been removed for ever.
 func (c *care) hasRemoved(n dc.NodeID) bool { return c.view.Load().members[n].Removed }
 
@@ -169,12 +149,7 @@ func (c *care) tell() *dcpb.DataCareReply {
 	if !s.counted.IsZero() {
 		out.CountedMs = s.counted.UnixMilli()
 	}
-	for n, blocks := range s.copies {
-		if blocks > 0 {
-			out.Copies = append(out.Copies, &dcpb.DataCopies{Copies: uint32(n), Blocks: blocks})
-		}
-	}
-	slices.SortFunc(out.Copies, func(a, b *dcpb.DataCopies) int { return cmp.Compare(a.Copies, b.Copies) })
+	out.Copies = s.byCopies(c.view.Load().staying)
 	for _, id := range s.lostBlocks {
 		out.LostBlocks = append(out.LostBlocks, id.String())
 	}

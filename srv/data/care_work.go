@@ -145,7 +145,7 @@ func (c *care) confirm(ctx context.Context, b *batch, outcomes []outcome) (live 
 	err = c.r.Local(func(rd storage.Reader) error {
 		for i, t := range b.tasks {
 			switch h, _ := data.Held(rd, t.block); {
-			case !slices.Equal(h.Nodes, t.was):
+			case !slices.Equal(h.Nodes, t.was) || h.Layout != t.layout:
 				outcomes[i] = taskOutdated
 			case data.AwaitsDeletion(rd, t.block.Bytes(), b.target):
 				outcomes[i] = taskMisplaced
@@ -187,7 +187,9 @@ func (c *care) fetch(ctx context.Context, b *batch, which []int, outcomes []outc
 	blocks := make([]file.Fetch, len(which))
 	for at, i := range which {
 		t := b.tasks[i]
-		blocks[at] = file.Fetch{Block: t.block, Bytes: t.bytes, From: drop(t.from, b.target)}
+		blocks[at] = file.Fetch{
+			Block: t.block, Bytes: t.bytes, From: drop(t.from, b.target), Uncompressed: t.layout.Uncompressed(),
+		}
 	}
 	each, err := c.cfg.Stores.FetchBlocks(ctx, b.target, blocks)
 	if err != nil {
@@ -228,7 +230,7 @@ func (c *care) finishLocked(b *batch, outcomes []outcome, failed int) {
 		case o == taskDone:
 			done = append(done, t)
 			c.held(t)
-			if e.again || t.class < classBalance && (t.copies < file.Replicas-1 || t.target == 0) {
+			if e.again || t.class < classBalance && (t.copies < t.layout.Replicas()-1 || t.class == classSurplus) {
 				c.noteLocked(t.block, 0) // there may be more to do for it
 			}
 		case o == taskOutdated || e.again && t.class == classBalance:
@@ -259,7 +261,7 @@ func (c *care) held(t task) {
 	if t.now == nil {
 		return
 	}
-	if s := c.nodes[t.target]; s != nil { // until the node reports it
+	if s := c.nodes[t.target]; s != nil && t.class != classSurplus { // until the node reports it
 		s.Used, s.Free = s.Used+int64(t.bytes), s.Free-int64(t.bytes)
 		c.targets.stale = c.targets.stale || !c.usableLocked(t.target)
 	}
@@ -299,16 +301,17 @@ func (c *care) tally(done []task, failed int) {
 				delete(c.bad, file.BadCopy{Block: t.block, Node: n})
 			}
 		}
-		if t.target == 0 {
+		if t.class == classSurplus {
+			c.recountSoonLocked()
 			continue
 		}
 		s.done++
 		s.doneBytes += uint64(t.bytes)
 		s.rolled()
 		s.recent[1] += uint64(t.bytes)
-		if t.class <= classFew && s.copies[t.copies] > 0 {
-			s.copies[t.copies]--
-			s.copies[t.copies+1]++
+		if was := (copyCount{t.copies, t.layout.Replicas()}); t.class <= classFew && s.copies[was] > 0 {
+			s.copies[was]--
+			s.copies[copyCount{was.has + 1, was.wanted}]++
 		}
 	}
 	if len(done) > 0 && failed == 0 {

@@ -173,6 +173,9 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 	c := &command.DataCommand{
 		Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m},
 	}
+	if m.Quota != nil { // only a finalized cluster has quotas
+		c.Version = data.WritebackVersion
+	}
 	res, err := s.across(ctx, r, nil, c, r.NewID())
 	if errors.Is(err, dc.WrongEpoch) {
 		f.Text += "; it was being changed or moved, so it is left for the next check"
@@ -294,7 +297,7 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		}
 	}
 	keep := keep(members, h)
-	staying := 0
+	staying, wanted := 0, h.Layout.Replicas()
 	for _, m := range members {
 		if !m.gone() && !m.Drain {
 			staying++
@@ -309,10 +312,10 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 			len(keep), name(keep[0]))
 	case len(h.up) == 0:
 		find("lost", "no node has a good copy, except perhaps a dead or removed one")
-	case len(keep) < min(staying, file.Replicas) && len(h.bad) == 0:
-		find("few", "it has %d copies, but should have %d", len(keep), min(staying, file.Replicas))
-	case len(h.Nodes) > file.Replicas && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):
-		find("surplus", "it has %d copies", len(h.Nodes))
+	case len(keep) < min(staying, wanted) && len(h.bad) == 0:
+		find("few", "it has %d copies, but should have %d", len(keep), min(staying, wanted))
+	case len(h.Nodes) > wanted && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):
+		find("surplus", "it has %d copies, but should have %d", len(h.Nodes), wanted)
 	}
 	return all
 }

@@ -3,6 +3,7 @@ package data
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 
@@ -33,24 +34,30 @@ func checkFiles(ctx context.Context, r replica.Replica, ids []byte) (*dcpb.DataC
 	}
 	out := &dcpb.DataCheckReply{}
 	err := r.View(ctx, func(rd storage.Reader) error {
-		var last file.Ino
-		var bytes int64
 		share := data.LoadShare(rd)
-		for ino, n := range data.BytesIn(rd, blocks) {
-			if !share.Has(ino.Slot()) { // its slot is being moved, and the other group reports it
-				continue
-			}
-			if ino != last {
-				if len(out.Findings) == maxCheckedFiles {
-					break
-				}
-				last, bytes = ino, 0
-				out.Findings = append(out.Findings, &dcpb.DataFinding{Where: strconv.FormatUint(uint64(ino), 10)})
-			}
-			bytes += n
-			out.Findings[len(out.Findings)-1].Text = fmt.Sprint(bytes, " bytes")
-		}
+		addFiles(out, share, data.BytesIn(rd, blocks), " bytes")
+		addFiles(out, share, data.KeptBytesIn(rd, blocks), " bytes that only snapshots have")
 		return nil
 	})
 	return out, err
+}
+
+// addFiles adds a finding for each inode that has some of the extents.
+func addFiles(out *dcpb.DataCheckReply, share data.Share, extents iter.Seq2[file.Ino, int64], unit string) {
+	var last file.Ino
+	var bytes int64
+	for ino, n := range extents {
+		if !share.Has(ino.Slot()) { // its slot is being moved, and the other group reports it
+			continue
+		}
+		if ino != last {
+			if len(out.Findings) == maxCheckedFiles {
+				break
+			}
+			last, bytes = ino, 0
+			out.Findings = append(out.Findings, &dcpb.DataFinding{Where: strconv.FormatUint(uint64(ino), 10)})
+		}
+		bytes += n
+		out.Findings[len(out.Findings)-1].Text = fmt.Sprint(bytes, unit)
+	}
 }

@@ -132,7 +132,7 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 		return err
 	}
 	began := r.Clock()
-	l, err := s.cfg.Compact.Blocks.WriteDurable(ctx, ino, bytes)
+	l, err := s.cfg.Compact.Blocks.WriteDurable(file.WithLayout(ctx, stretch.Layout), ino, bytes)
 	if err != nil {
 		return err
 	}
@@ -151,9 +151,8 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	for _, e := range stretch.Extents {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
 	}
-	if _, err = propose(ctx, r, id, &command.DataCommand{Version: data.CompactVersion, Op: &command.DataCommand_Compact{Compact: c}}); err == nil {
-		s.thin(r.Group(), &dcpb.DataLocation{Block: c.Block.Block, Nodes: c.Block.Nodes})
-	}
+	op := &command.DataCommand_Compact{Compact: c}
+	_, err = propose(ctx, r, id, &command.DataCommand{Version: data.CompactVersion, Op: op})
 	return err
 }
 

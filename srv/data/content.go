@@ -104,6 +104,7 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 		if err := s.beforeChange(ctx, r, q.Header, c); err != nil { // before the first step
 			return nil, err
 		}
+		s.awaitHold(r)
 		if err := shrink(ctx, r, who, q.Now, set); err != nil {
 			return nil, err
 		}
@@ -155,7 +156,6 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	s.slowDown(ctx, g, file.Ino(q.Ino), q.Blocks)
 	out, err := s.change(ctx, "write", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
 	if err == nil {
-		s.thin(g, q.Blocks...)
 		s.wear(g, out.Attr, len(q.Pieces), q.Blocks...)
 	}
 	return out, err
@@ -178,7 +178,6 @@ func (s *Service) Append(ctx context.Context, q *dcpb.DataAppendRequest) (*dcpb.
 	out, err := s.change(ctx, "append", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Append{Append: c}})
 	if err == nil && q.Block != nil {
 		g := dc.GroupID(q.Header.GetGroup())
-		s.thin(g, q.Block)
 		s.wear(g, out.Attr, 1, q.Block)
 	}
 	return out, err

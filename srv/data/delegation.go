@@ -195,6 +195,7 @@ func (s *Service) WriteBack(ctx context.Context, q *dcpb.DataWriteBackRequest) (
 		return &dcpb.DataWriteBackReply{}, undelegate(ctx, r, batch.Delegation)
 	}
 	c := &command.DataCommand{Version: data.WritebackVersion, Op: &command.DataCommand_Batch{Batch: batch}}
+	s.awaitHold(r)
 	res, err := propose(ctx, r, rpc.RequestID(q.Header), c)
 	if err != nil {
 		return nil, err
@@ -209,7 +210,7 @@ func (s *Service) WriteBack(ctx context.Context, q *dcpb.DataWriteBackRequest) (
 	return &dcpb.DataWriteBackReply{Applied: res.Delegation.GetApplied(), Failure: res.Failure}, nil
 }
 
-// noteBlocks tells replication and compaction of the blocks that a change of a batch has brought.
+// noteBlocks tells compaction of the blocks that a change of a batch has brought.
 func (s *Service) noteBlocks(r replica.Replica, c *command.DataCommand) {
 	var blocks []*dcpb.DataLocation
 	for _, l := range data.BlocksOf(c) {
@@ -218,7 +219,6 @@ func (s *Service) noteBlocks(r replica.Replica, c *command.DataCommand) {
 	if len(blocks) == 0 {
 		return
 	}
-	s.thin(r.Group(), blocks...)
 	ino, _ := orderedWithWrites(c)
 	_ = r.Local(func(rd storage.Reader) error { // a file that is gone needs no compaction
 		in, err := data.Inode(rd, ino)

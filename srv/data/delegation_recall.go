@@ -39,6 +39,7 @@ type holder struct {
 	heard    time.Time // an earlier leader may have renewed it until this one first thought of it
 	recalled time.Time
 	recall   chan struct{} // closed when it is recalled
+	asked    sync.Once
 	revoked  bool
 }
 
@@ -76,7 +77,7 @@ func (hs *holders) want(id uint64, ino file.Ino) (revoked bool) {
 	h, now := hs.holderLocked(id), time.Now()
 	if h.recalled.IsZero() {
 		h.recalled = now
-		close(h.recall)
+		h.ask()
 	}
 	if was, known := hs.shared[ino]; known || len(hs.shared) < maxShared {
 		if now.After(was.until) {
@@ -218,9 +219,7 @@ func (s *Service) holderIsSilent(r replica.Replica, ino file.Ino) bool {
 		return false
 	}
 	d, _ := delegationOf(r, ino) // the caller's next use of r fails too
-	t.holders.mu.Lock()
-	defer t.holders.mu.Unlock()
-	return d != nil && time.Since(t.holders.holderLocked(d.Id).heard) > 2*recallPoll
+	return d != nil && t.holders.silentFor(d.Id) > 2*recallPoll
 }
 
 // recallAll waits until the delegations that exist now have ended.

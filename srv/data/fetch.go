@@ -122,10 +122,8 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 		got, err := b.peers.ReadFrom(ctx, dc.NodeID(n), id, 0, data)
 		switch {
 		case err == nil && got == len(data):
-			if damaged {
-				return b.store.Replace(id, 0, data)
-			}
-			return b.store.Put(id, 0, data)
+			put := file.BlockPut{Block: id, Data: data, Replace: damaged, Uncompressed: f.Uncompressed}
+			return b.store.PutBlock(put)
 		case err == nil:
 			err = dc.Errorf(dc.Corrupt, op, id.String(), "%s has %d bytes of it, not %d", dc.NodeID(n), got, len(data))
 		}

@@ -81,6 +81,7 @@ func (s *Service) Command(ctx context.Context, q *dcpb.DataCommandRequest) (*dcp
 	case c.GetPrune() != nil, c.GetUnlink() != nil, c.GetLend() != nil && c.GetLend().Slot == nil: // the answer waits for leases
 		res, err = s.across(ctx, r, nil, c, id)
 	case c.GetLend() != nil, c.GetSettle() != nil, c.GetRecall() != nil, c.GetArrive() != nil:
+		s.awaitHold(r)
 		res, err = propose(ctx, r, id, c)
 	default:
 		err = dc.Errorf(dc.Invalid, op, "", "%T cannot be sent to another group", c.Op)
@@ -111,8 +112,7 @@ func (s *Service) Spread(ctx context.Context, q *dcpb.DataSpreadRequest) (*dcpb.
 	}
 	c := &command.DataCommand{Op: &command.DataCommand_Spread{Spread: &command.DataSpread{Number: q.Number, Groups: q.Groups, Dirs: q.Dirs, Planned: q.Planned}}}
 	c.Version = data.Needs(c)
-	_, err = propose(ctx, r, r.NewID(), c)
-	return &dcpb.DataSpreadReply{}, err
+	return &dcpb.DataSpreadReply{}, s.proposeSpread(ctx, r, c)
 }
 
 // Path climbs from an inode towards the root.

@@ -37,6 +37,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_ListXattr_FullMethodName:   user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Path_FullMethodName:        user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Tally_FullMethodName:       user(guard.For(s.checkTally)),
+		dcpb.Data_Changes_FullMethodName:     user(s.onInode(file.MayRead)),
 		dcpb.Data_Make_FullMethodName:        user(s.onName(false)),
 		dcpb.Data_Unlink_FullMethodName:      user(s.onName(false)),
 		dcpb.Data_RemoveTree_FullMethodName:  user(s.onName(true)),
@@ -49,13 +50,20 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_Commit_FullMethodName:      user(guard.For(s.checkCommit)),
 		dcpb.Data_Append_FullMethodName:      user(guard.For(s.checkAppend)),
 		dcpb.Data_Clone_FullMethodName:       user(guard.For(s.checkClone)),
+		dcpb.Data_CloneTree_FullMethodName:   user(guard.For(s.checkCloneTree)),
 		dcpb.Data_Claim_FullMethodName:       user(ofWorkers(guard.For(s.checkClaim))),
 		dcpb.Data_Permit_FullMethodName:      user(nil),
 		dcpb.Data_Locks_FullMethodName:       user(nil),
 		dcpb.Data_AwaitLock_FullMethodName:   user(nil),
 
+		dcpb.Data_TakeSnapshot_FullMethodName: user(guard.For(s.checkSnapshot)),
+		dcpb.Data_DropSnapshot_FullMethodName: user(guard.For(s.checkSnapshot)),
+		dcpb.Data_Snapshots_FullMethodName:    user(guard.For(s.checkSnapshots)),
+		dcpb.Data_ReadSnapshot_FullMethodName: user(guard.For(s.checkReadSnapshot)),
+
 		dcpb.Data_Stat_FullMethodName:   busy(nil),
 		dcpb.Data_Space_FullMethodName:  busy(nil),
+		dcpb.Data_Quota_FullMethodName:  busy(nil),
 		dcpb.Data_Locate_FullMethodName: busy(nil),
 
 		// A session of locks belongs to the node that began it. Those of opens and leases are random, and never shown.
@@ -154,12 +162,15 @@ func (s *Service) checkOpen(ctx context.Context, c *guard.Call, q *dcpb.DataOpen
 }
 
 func (s *Service) checkGetXattr(ctx context.Context, c *guard.Call, q *dcpb.DataXattrRequest) error {
-	want := file.AnyMode | file.MayRead
+	return s.allow(ctx, c, useOf(q.Ino, xattrRights(string(q.Name))))
+}
+
+func xattrRights(name string) file.Rights {
 	// The kernel needs these to check permissions, also on its way through a directory that may not be listed.
-	if name := string(q.Name); strings.HasPrefix(name, "system.posix_acl_") || name == "security.capability" {
-		want = file.AnyMode
+	if strings.HasPrefix(name, "system.posix_acl_") || name == "security.capability" {
+		return file.AnyMode
 	}
-	return s.allow(ctx, c, useOf(q.Ino, want))
+	return file.AnyMode | file.MayRead
 }
 
 // checkTally checks the directories that the stops were found in. The scan checks modes from there on down.

@@ -14,7 +14,9 @@ func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.Blo
 	if q.Ino == 0 || len(q.Block) == 0 {
 		return dc.Errorf(dc.Denied, "block.read", "", "a worker must name the block and the file that has it")
 	}
-	return s.askLeader(ctx, c, file.Access{Ino: file.Ino(q.Ino), Want: reading, Block: q.Block, Off: q.FileOff})
+	return s.askLeader(ctx, c, file.Access{
+		Ino: file.Ino(q.Ino), Want: reading, Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
+	})
 }
 
 func (s *Service) checkBlockPut(_ context.Context, c *guard.Call, q *dcpb.BlockPutRequest) error {
@@ -79,7 +81,7 @@ func (s *Service) checkLocation(c *guard.Call, l *dcpb.DataLocation) error {
 		return err
 	}
 	distinct := len(slices.Compact(slices.Sorted(slices.Values(l.Nodes))))
-	placed := distinct == len(l.Nodes) && distinct > 0 && distinct <= file.Replicas
+	placed := distinct == len(l.Nodes) && distinct > 0 && distinct <= file.MaxReplicas
 	if !placed || l.Size == 0 || l.Size > dc.MaxBlockBytes {
 		return dc.Errorf(dc.Invalid, "write", "", "a block of %d bytes on the nodes %v", l.Size, l.Nodes)
 	}

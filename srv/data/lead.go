@@ -40,15 +40,24 @@ type term struct {
 	locks   *locks
 	planner *planner // nil: nobody plans
 	load    load
+	trash   trashState
 	worn    wornFiles
 	holders holders
 
+	catalog    *catalog
+	hold       lastHold
+	unreviewed unreviewed
+
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
+	relayout  chan struct{}                 // inodes have been queued
+	changes   *changeLog
 	told      told
 	unsent    unsent
 	moves     chan move
 	over      <-chan struct{}
+
+	rescheduled, cataloged chan struct{}
 }
 
 // spare has nothing purged for a while: until all mounts have said what they have open.
@@ -70,7 +79,10 @@ func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
 	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
+	t.relayout, t.changes = make(chan struct{}, 1), newChangeLog()
 	t.worn.init()
+	t.catalog, t.unreviewed.kick = s.newCatalog(r), make(chan struct{}, 1)
+	t.rescheduled, t.cataloged = make(chan struct{}, 1), make(chan struct{}, 1)
 	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
 	if s.cfg.Care.Stores != nil && (s.cfg.Care.Members != nil || s.cfg.Care.Watch != nil) {
@@ -88,10 +100,19 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		beside.Go(func() { t.care.run(ctx) })
 	}
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
+	beside.Go(func() { s.tendTrash(ctx, r, t) })
+	beside.Go(func() { s.tendLayouts(ctx, r, t) })
+	beside.Go(func() { s.tendChanges(ctx, r, t.changes) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
+	beside.Go(func() { s.tendCatalog(ctx, t.catalog) })
+	beside.Go(func() { s.tendVersions(ctx, r, &t.unreviewed) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
 	if s.cfg.Compact.Blocks != nil {
 		beside.Go(func() { s.tendExtents(ctx, r, t) })
+	}
+	if s.snapshots() != nil {
+		beside.Go(func() { s.tendTemporary(ctx, r, t) })
+		beside.Go(func() { s.tendSchedules(ctx, r, t) })
 	}
 	if t.planner != nil {
 		beside.Go(func() { t.planner.run(ctx) })
@@ -160,18 +181,15 @@ func pause(ctx context.Context, d time.Duration) bool {
 // the top of its tree, which may be of any depth, and the group applies nothing else meanwhile.
 func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean bool, err error) {
 	for began := time.Now(); time.Since(began) < sweepEvery; {
-		var next []file.Ino
+		held, clock := false, r.Clock()
 		err := r.Local(func(rd storage.Reader) error {
-			if next = data.Removals(rd, t.pruned, 1); len(next) == 0 {
-				next = data.Removals(rd, 0, 1)
-			}
+			t.pruned, held = data.NextRemoval(rd, t.pruned, clock)
 			return nil
 		})
-		if err != nil || len(next) == 0 {
+		if err != nil || t.pruned == 0 {
 			clear(t.parts)
-			return err == nil, err
+			return err == nil && !held, err
 		}
-		t.pruned = next[0]
 		proposed := time.Now()
 		res, err := s.pruneStep(ctx, r, t, &command.DataPrune{Top: uint64(t.pruned)})
 		if err != nil {

@@ -138,6 +138,7 @@ func (s *Service) settled(ctx context.Context, r replica.Replica, h *dcpb.Header
 	if err := s.recallFor(ctx, r, c); err != nil {
 		return nil, err
 	}
+	s.awaitHold(r)
 	t := s.leases(r.Group())
 	hold := h.GetHold()
 	req := t.Begin(t.Conn(hold.GetConnection()), hold.GetOwn())

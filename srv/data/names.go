@@ -110,6 +110,7 @@ func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcp
 		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes, PlannerOff: data.PlannerOff(rd)}
 		tellShare(rd, q.Slots, out)
 		s.tellLoad(q.Header, out)
+		out.EmptyingTrash = q.WantRoom && s.wantRoom(dc.GroupID(q.Header.GetGroup()), rd)
 		return nil
 	})
 	return out, err
@@ -148,14 +149,18 @@ func (s *Service) Link(ctx context.Context, q *dcpb.DataLinkRequest) (*dcpb.Data
 func (s *Service) Unlink(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.DataAttrReply, error) {
 	return s.change(ctx, "unlink", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Unlink{Unlink: &command.DataUnlink{
 		Parent: q.Parent, Name: q.Name, Dir: q.Dir,
-	}}})
+	}}, Discard: data.DiscardCommand(q.Discard.Discard())})
 }
 
 // RemoveTree removes a name; what is below it is left to [Service.prune].
 func (s *Service) RemoveTree(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.DataAttrReply, error) {
-	return s.change(ctx, "remove-tree", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Unlink{Unlink: &command.DataUnlink{
-		Parent: q.Parent, Name: q.Name, Tree: true,
-	}}})
+	op := &command.DataCommand_Unlink{Unlink: &command.DataUnlink{Parent: q.Parent, Name: q.Name, Tree: true}}
+	c := &command.DataCommand{Op: op, Discard: data.DiscardCommand(q.Discard.Discard())}
+	out, err := s.change(ctx, "remove-tree", q.Header, q.Now, c)
+	if top := out.GetAttr(); top.GetMode()&file.TypeMask == file.Dir && top.Nlink > 0 && top.Parent != 0 { // in a trash
+		s.leases(dc.GroupID(q.Header.GetGroup())).AnnounceMove(file.Ino(top.Ino), nil)
+	}
+	return out, err
 }
 
 // Rename moves a name.
@@ -168,7 +173,7 @@ func (s *Service) Rename(ctx context.Context, q *dcpb.DataRenameRequest) (*dcpb.
 	out, err := s.change(ctx, "rename", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Rename{Rename: &command.DataRename{
 		Parent: q.Parent, Name: q.Name, NewParent: q.NewParent, NewName: q.NewName,
 		Flags: q.Flags &^ data.RenameWhiteout, Whiteout: whiteout,
-	}}})
+	}}, Discard: data.DiscardCommand(q.Discard.Discard())})
 	if err == nil {
 		s.announceMoves(q, out.Attr)
 	}

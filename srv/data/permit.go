@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/srv/s3state"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -60,7 +61,7 @@ func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.
 	}
 	name, err := s.permit(ctx, dc.GroupID(q.Header.GetGroup()), rpc.Principal(q.Header), file.Access{
 		Ino: file.Ino(q.Ino), Want: file.Rights(q.Access), Name: string(q.Below), Subtree: q.Subtree,
-		Block: q.Block, Off: q.FileOff,
+		Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
 	})
 	return &dcpb.DataPermitReply{Path: []byte(name)}, err
 }
@@ -74,6 +75,9 @@ func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a fi
 		return "", err
 	}
 	c := accessCheck{s: s, replica: r, p: p, who: who, access: a, modes: p.NeedsModes()}
+	if a.Snapshot != 0 {
+		return c.permitInSnapshot(ctx)
+	}
 	if err := s.recallInode(ctx, r, a.Ino, 0); err != nil {
 		return "", err
 	}
@@ -116,6 +120,8 @@ type accessCheck struct {
 	inode    *command.DataInode
 	links    []data.Link
 	hasBlock bool
+
+	snapshotRoot file.Ino // if the access is to a snapshot
 }
 
 func (c *accessCheck) load(rd storage.Reader) (err error) {
@@ -194,10 +200,14 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		} else if err != nil {
 			return "", err
 		}
-		name := path.Join(at.path, c.access.Name)
+		name, exact := file.OriginalPath(path.Join(at.path, c.access.Name))
+		if !exact && !free {
+			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
+				"the trash has shortened its name, so the policy cannot be checked")
+		}
 		if c.reserved(at.path) || c.reserved(name) {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
-				"/dc/%s is closed to workers; use /dc/jobs and /dc/log", jobsPath)
+				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So is /dc/%s", jobsPath, s3state.Dir)
 		}
 		switch {
 		case at.closed != nil:
@@ -231,11 +241,11 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		"the file and its directory have been removed, so only its owner can still use it here")
 }
 
-// reserved tells whether a caller on a worker would read, list or change something of jobsPath. Lookups pass, as under
-// a rule, and so does root's count of the whole tree.
+// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3.
+// Lookups pass, as under a rule, and so does root's count of the whole tree.
 func (c *accessCheck) reserved(name string) bool {
 	a := c.access
-	return onWorker(c.p) && policy.Within(name, jobsPath) &&
+	return onWorker(c.p) && (policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir)) &&
 		(a.Want&file.MayWrite != 0 || a.Name == "" && a.Want&(file.MayRead|file.MayExec) != 0)
 }
 

@@ -42,7 +42,10 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 		return nil, dc.Errorf(dc.Invalid, "block.put", id.String(), "received %d bytes, but %d were announced",
 			len(q.Data), q.Size)
 	}
-	if err = b.store.PutSummed(id, file.Ino(q.Ino), q.Data, q.Sums); err == nil && q.Sync {
+	err = b.store.PutBlock(file.BlockPut{
+		Block: id, Ino: file.Ino(q.Ino), Data: q.Data, Sums: q.Sums, Verify: true, Uncompressed: q.Uncompressed,
+	})
+	if err == nil && q.Sync {
 		err = b.store.Sync()
 	}
 	return &dcpb.BlockPutReply{Synced: q.Sync}, err
@@ -76,10 +79,10 @@ func (b *Blocks) receive(stream putStream, p *passing) error {
 	if err := readFrames(stream, first, data, p); err != nil {
 		return dc.Wrap(err, op, id.String())
 	}
-	if len(first.Sums) == 0 {
-		return b.store.Put(id, file.Ino(first.Ino), data)
-	}
-	return b.store.PutSummed(id, file.Ino(first.Ino), data, first.Sums)
+	return b.store.PutBlock(file.BlockPut{
+		Block: id, Ino: file.Ino(first.Ino), Data: data, Sums: first.Sums, Verify: len(first.Sums) > 0,
+		Uncompressed: first.Uncompressed,
+	})
 }
 
 // readFrames fills data, all of it, with the frames of q and the messages that follow, and hands each to p.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -67,6 +68,7 @@ type Service struct {
 
 	leaders replica.Leaders[term]
 	foreign ancestorCache
+	watched atomic.Int32 // how many groups keep a log of changes here
 
 	mu     sync.Mutex
 	opens  map[dc.GroupID]*opens
@@ -120,7 +122,7 @@ func (s *Service) SetPlanner(c PlannerConfig) { s.cfg.Planner = c }
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
 		Name:       dc.KindData,
-		Machine:    data.New,
+		Machine:    func() storage.Machine { return data.Watched(func() bool { return s.watched.Load() > 0 }) },
 		Lead:       s.lead,
 		Applied:    s.applied,
 		Applying:   s.applying,
@@ -136,17 +138,24 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		return
 	}
 	t.applied.Add(1)
+	t.hearSnapshots(events)
 	t.unsent.hear(events)
+	t.hearSchedules(events)
+	for _, e := range events {
+		switch e := e.(type) {
+		case data.RelayoutQueued, data.Arrived:
+			wake(t.relayout)
+		case data.Changes:
+			t.changes.record(e)
+		}
+	}
 	if t.care != nil {
 		t.care.hear(events)
 	}
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return
 	}
-	select {
-	case t.kick <- struct{}{}:
-	default:
-	}
+	wake(t.kick)
 }
 
 // admit finds the replica that a request is for, and who asks. It is the one place where requests to the metadata service are
@@ -235,7 +244,7 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 	if err := s.beforeChange(ctx, r, h, c); err != nil {
 		return nil, err
 	}
-	res, err := s.across(ctx, r, h, c, rpc.RequestID(h))
+	res, err := s.withRoom(ctx, r, h, c)
 	if err != nil {
 		return nil, err
 	}
@@ -276,12 +285,22 @@ func frees(c *command.DataCommand) bool {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
 		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
-		*command.DataCommand_Planner:
+		*command.DataCommand_Planner, *command.DataCommand_Expire:
 		return true
 	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true
+	case *command.DataCommand_Configure, *command.DataCommand_Relayout: // fewer copies, or a shorter time in the trash
+		return true
+	case *command.DataCommand_Rename: // or the trash would be emptied to make room for a restore
+		return c.Discard.GetRestoring()
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
+	case *command.DataCommand_SnapshotList, *command.DataCommand_Pin, *command.DataCommand_DropVersions:
+		return true
+	case *command.DataCommand_CatalogStep:
+		return op.CatalogStep.Step != command.DataCatalogStep_STEP_BEGIN
+	case *command.DataCommand_CloneTree:
+		return op.CloneTree.Step == command.DataCloneTree_STEP_CANCEL
 	case *command.DataCommand_SetAttr:
 		return op.SetAttr.Size != nil && *op.SetAttr.Size == 0
 	}
@@ -318,6 +337,8 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
-		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: settingsOf(in),
+		Trash: in.Trash, IsTrash: data.IsTrash(in), Quotas: data.QuotasOf(in),
+		Layout: uint32(data.LayoutOf(in)),
+		Acl:    data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
 	}
 }

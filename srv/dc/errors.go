@@ -43,13 +43,14 @@ const (
 	Deadlock                 // waiting for a lock would never end: EDEADLK
 	WrongEpoch               // the group does not serve that range, or not now; nothing was done; never reaches a user: EIO
 	TextBusy                 // a program is running from the file, or the file is open for writing and cannot be run: ETXTBSY
+	OverQuota                // a quota of a tree, table or topic is used up; nothing was done: EDQUOT
 )
 
 var kindNames = [...]string{
 	"internal error", "invalid", "not found", "exists", "not empty", "not a directory", "is a directory", "permission denied",
 	"operation not permitted", "too large", "name too long", "no space", "busy", "stale", "try again", "interrupted", "unavailable",
 	"not leader", "unsupported", "corrupt", "no such attribute", "conflict", "too many links", "result out of range", "no such device", "bad handle", "across devices", "deadlock",
-	"wrong epoch", "text file busy",
+	"wrong epoch", "text file busy", "over quota",
 }
 
 func (k Kind) String() string {

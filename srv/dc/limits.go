@@ -60,6 +60,10 @@ const (
 
 	MaxKVTTL = 100 * 365 * 24 * time.Hour // longer is for ever
 
+	// KVUndoOverQuotaBytes is by how much a group may exceed a table's quota to put back values whose replacement has
+	// failed.
+	KVUndoOverQuotaBytes = 16 * MiB
+
 	MaxTopicPartitions   = 256
 	MaxTopicRaftGroups   = 16                       // over which partitions are spread; no more than there are nodes
 	MaxTopicPublish      = 65_536                   // messages published at once

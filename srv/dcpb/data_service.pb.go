@@ -101,9 +101,13 @@ type DataAttr struct {
 	Btime         int64                  `protobuf:"fixed64,12,opt,name=btime,proto3" json:"btime,omitempty"`
 	Parent        uint64                 `protobuf:"varint,13,opt,name=parent,proto3" json:"parent,omitempty"`
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
-	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`          // has access control lists
-	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`    // has extended attributes
-	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"` // a directory's own
+	Trash         uint64                 `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"` // a directory's own
+	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
+	Quotas        []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // as file.Attr.Quotas
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`        // a file.Layout
+	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`              // has access control lists
+	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`        // has extended attributes
+	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`     // a directory's own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -232,6 +236,34 @@ func (x *DataAttr) GetParent() uint64 {
 func (x *DataAttr) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *DataAttr) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataAttr) GetIsTrash() bool {
+	if x != nil {
+		return x.IsTrash
+	}
+	return false
+}
+
+func (x *DataAttr) GetQuotas() []uint64 {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+func (x *DataAttr) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
 	}
 	return 0
 }
@@ -1549,6 +1581,82 @@ func (x *DataListReply) GetGrant() *DataGrant {
 	return nil
 }
 
+type DataReadSnapshotReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Attr          *DataAttr              `protobuf:"bytes,1,opt,name=attr,proto3" json:"attr,omitempty"`
+	Entries       []*DataEntry           `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	Content       *DataContentReply      `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"` // a link's target, or an attribute
+	Names         []string               `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"` // of attributes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataReadSnapshotReply) Reset() {
+	*x = DataReadSnapshotReply{}
+	mi := &file_data_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataReadSnapshotReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataReadSnapshotReply) ProtoMessage() {}
+
+func (x *DataReadSnapshotReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataReadSnapshotReply.ProtoReflect.Descriptor instead.
+func (*DataReadSnapshotReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DataReadSnapshotReply) GetAttr() *DataAttr {
+	if x != nil {
+		return x.Attr
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetEntries() []*DataEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetContent() *DataContentReply {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *DataReadSnapshotReply) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 type DataReadlinkReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Target        []byte                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
@@ -1559,7 +1667,7 @@ type DataReadlinkReply struct {
 
 func (x *DataReadlinkReply) Reset() {
 	*x = DataReadlinkReply{}
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1679,7 @@ func (x *DataReadlinkReply) String() string {
 func (*DataReadlinkReply) ProtoMessage() {}
 
 func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1692,7 @@ func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReadlinkReply.ProtoReflect.Descriptor instead.
 func (*DataReadlinkReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{19}
+	return file_data_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataReadlinkReply) GetTarget() []byte {
@@ -1612,7 +1720,7 @@ type DataXattrRequest struct {
 
 func (x *DataXattrRequest) Reset() {
 	*x = DataXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1732,7 @@ func (x *DataXattrRequest) String() string {
 func (*DataXattrRequest) ProtoMessage() {}
 
 func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1745,7 @@ func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{20}
+	return file_data_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataXattrRequest) GetHeader() *Header {
@@ -1670,7 +1778,7 @@ type DataXattrReply struct {
 
 func (x *DataXattrReply) Reset() {
 	*x = DataXattrReply{}
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1790,7 @@ func (x *DataXattrReply) String() string {
 func (*DataXattrReply) ProtoMessage() {}
 
 func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1803,7 @@ func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrReply.ProtoReflect.Descriptor instead.
 func (*DataXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{21}
+	return file_data_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataXattrReply) GetValue() []byte {
@@ -1714,7 +1822,7 @@ type DataListXattrReply struct {
 
 func (x *DataListXattrReply) Reset() {
 	*x = DataListXattrReply{}
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1834,7 @@ func (x *DataListXattrReply) String() string {
 func (*DataListXattrReply) ProtoMessage() {}
 
 func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1847,7 @@ func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListXattrReply.ProtoReflect.Descriptor instead.
 func (*DataListXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{22}
+	return file_data_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataListXattrReply) GetNames() []string {
@@ -1762,7 +1870,7 @@ type DataSetXattrRequest struct {
 
 func (x *DataSetXattrRequest) Reset() {
 	*x = DataSetXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1882,7 @@ func (x *DataSetXattrRequest) String() string {
 func (*DataSetXattrRequest) ProtoMessage() {}
 
 func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1895,7 @@ func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSetXattrRequest) GetHeader() *Header {
@@ -1828,14 +1936,15 @@ func (x *DataSetXattrRequest) GetFlags() uint32 {
 type DataSpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Slots         bool                   `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"` // count the inodes of each slot
+	Slots         bool                   `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                        // count the inodes of each slot
+	WantRoom      bool                   `protobuf:"varint,60,opt,name=want_room,json=wantRoom,proto3" json:"want_room,omitempty"` // a write has found the disks full
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataSpaceRequest) Reset() {
 	*x = DataSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1956,7 @@ func (x *DataSpaceRequest) String() string {
 func (*DataSpaceRequest) ProtoMessage() {}
 
 func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1969,7 @@ func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceRequest.ProtoReflect.Descriptor instead.
 func (*DataSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataSpaceRequest) GetHeader() *Header {
@@ -1877,26 +1986,34 @@ func (x *DataSpaceRequest) GetSlots() bool {
 	return false
 }
 
+func (x *DataSpaceRequest) GetWantRoom() bool {
+	if x != nil {
+		return x.WantRoom
+	}
+	return false
+}
+
 type DataSpaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Used          int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                            // over which it spreads directories; no group knows of more than data/0. 0 means 1
-	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                 // which directories those are
-	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                              // of its inodes to changes in other groups
-	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                             // what it knows of slots that are not, or were not always, where they began
-	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                        // how many slots have left it
-	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                             // what it is doing about one that leaves
-	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                               // if asked for
-	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                              // calls a second, lately
-	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"` // of data/0
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                                     // over which it spreads directories; no group knows of more than data/0. 0 means 1
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                          // which directories those are
+	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                                       // of its inodes to changes in other groups
+	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                                      // what it knows of slots that are not, or were not always, where they began
+	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                                 // how many slots have left it
+	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                                      // what it is doing about one that leaves
+	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                                        // if asked for
+	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                                       // calls a second, lately
+	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"`          // of data/0
+	EmptyingTrash bool                   `protobuf:"varint,60,opt,name=emptying_trash,json=emptyingTrash,proto3" json:"emptying_trash,omitempty"` // with want_room: it may help to wait
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataSpaceReply) Reset() {
 	*x = DataSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2025,7 @@ func (x *DataSpaceReply) String() string {
 func (*DataSpaceReply) ProtoMessage() {}
 
 func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2038,7 @@ func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceReply.ProtoReflect.Descriptor instead.
 func (*DataSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataSpaceReply) GetUsed() int64 {
@@ -2001,6 +2118,13 @@ func (x *DataSpaceReply) GetPlannerOff() bool {
 	return false
 }
 
+func (x *DataSpaceReply) GetEmptyingTrash() bool {
+	if x != nil {
+		return x.EmptyingTrash
+	}
+	return false
+}
+
 type DataSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
@@ -2012,7 +2136,7 @@ type DataSlot struct {
 
 func (x *DataSlot) Reset() {
 	*x = DataSlot{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2148,7 @@ func (x *DataSlot) String() string {
 func (*DataSlot) ProtoMessage() {}
 
 func (x *DataSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2161,7 @@ func (x *DataSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlot.ProtoReflect.Descriptor instead.
 func (*DataSlot) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataSlot) GetSlot() uint32 {
@@ -2073,7 +2197,7 @@ type DataSlotUse struct {
 
 func (x *DataSlotUse) Reset() {
 	*x = DataSlotUse{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2209,7 @@ func (x *DataSlotUse) String() string {
 func (*DataSlotUse) ProtoMessage() {}
 
 func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2222,7 @@ func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlotUse.ProtoReflect.Descriptor instead.
 func (*DataSlotUse) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataSlotUse) GetSlot() uint32 {
@@ -2139,7 +2263,7 @@ type DataWeighRequest struct {
 
 func (x *DataWeighRequest) Reset() {
 	*x = DataWeighRequest{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2275,7 @@ func (x *DataWeighRequest) String() string {
 func (*DataWeighRequest) ProtoMessage() {}
 
 func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2288,7 @@ func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
 func (*DataWeighRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataWeighRequest) GetHeader() *Header {
@@ -2191,7 +2315,7 @@ type DataWeighReply struct {
 
 func (x *DataWeighReply) Reset() {
 	*x = DataWeighReply{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2203,7 +2327,7 @@ func (x *DataWeighReply) String() string {
 func (*DataWeighReply) ProtoMessage() {}
 
 func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2216,7 +2340,7 @@ func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
 func (*DataWeighReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataWeighReply) GetMeasured() bool {
@@ -2244,7 +2368,7 @@ type DataPlannerRequest struct {
 
 func (x *DataPlannerRequest) Reset() {
 	*x = DataPlannerRequest{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2380,7 @@ func (x *DataPlannerRequest) String() string {
 func (*DataPlannerRequest) ProtoMessage() {}
 
 func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2393,7 @@ func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
 func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataPlannerRequest) GetHeader() *Header {
@@ -2305,7 +2429,7 @@ type DataPlannerReply struct {
 
 func (x *DataPlannerReply) Reset() {
 	*x = DataPlannerReply{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2441,7 @@ func (x *DataPlannerReply) String() string {
 func (*DataPlannerReply) ProtoMessage() {}
 
 func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2454,7 @@ func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
 func (*DataPlannerReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataPlannerReply) GetOff() bool {
@@ -2372,7 +2496,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2384,7 +2508,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2397,7 +2521,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -2429,7 +2553,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2441,7 +2565,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2454,7 +2578,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 type DataCommandRequest struct {
@@ -2467,7 +2591,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2603,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2616,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -2518,7 +2642,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2654,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2667,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -2566,7 +2690,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2702,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2715,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -2637,7 +2761,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2773,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2786,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 type DataKnowsRequest struct {
@@ -2679,7 +2803,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2691,7 +2815,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2704,7 +2828,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2758,7 +2882,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +2894,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +2907,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2806,7 +2930,7 @@ type DataStop struct {
 
 func (x *DataStop) Reset() {
 	*x = DataStop{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2942,7 @@ func (x *DataStop) String() string {
 func (*DataStop) ProtoMessage() {}
 
 func (x *DataStop) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +2955,7 @@ func (x *DataStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
 func (*DataStop) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataStop) GetIno() uint64 {
@@ -2873,7 +2997,7 @@ type DataTallyRequest struct {
 
 func (x *DataTallyRequest) Reset() {
 	*x = DataTallyRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +3009,7 @@ func (x *DataTallyRequest) String() string {
 func (*DataTallyRequest) ProtoMessage() {}
 
 func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +3022,7 @@ func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
 func (*DataTallyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataTallyRequest) GetHeader() *Header {
@@ -2935,7 +3059,7 @@ type DataLinked struct {
 
 func (x *DataLinked) Reset() {
 	*x = DataLinked{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2947,7 +3071,7 @@ func (x *DataLinked) String() string {
 func (*DataLinked) ProtoMessage() {}
 
 func (x *DataLinked) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2960,7 +3084,7 @@ func (x *DataLinked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
 func (*DataLinked) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataLinked) GetIno() uint64 {
@@ -3006,7 +3130,7 @@ type DataTallyReply struct {
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3018,7 +3142,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3031,7 +3155,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -3094,7 +3218,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3230,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3243,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -3153,7 +3277,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3165,7 +3289,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3178,7 +3302,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -3218,7 +3342,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3354,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3367,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -3357,7 +3481,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3369,7 +3493,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3382,7 +3506,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3420,6 +3544,83 @@ func (x *DataLinkRequest) GetNow() int64 {
 	return 0
 }
 
+// DataDiscard is file.Discard.
+type DataDiscard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tree          uint64                 `protobuf:"varint,1,opt,name=tree,proto3" json:"tree,omitempty"`
+	Trash         uint64                 `protobuf:"varint,2,opt,name=trash,proto3" json:"trash,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,3,opt,name=remover,proto3" json:"remover,omitempty"`
+	Final         bool                   `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
+	Restoring     bool                   `protobuf:"varint,5,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiscard) Reset() {
+	*x = DataDiscard{}
+	mi := &file_data_service_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiscard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiscard) ProtoMessage() {}
+
+func (x *DataDiscard) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
+func (*DataDiscard) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *DataDiscard) GetTree() uint64 {
+	if x != nil {
+		return x.Tree
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+func (x *DataDiscard) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
 type DataUnlinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3427,13 +3628,14 @@ type DataUnlinkRequest struct {
 	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
 	Now           int64                  `protobuf:"fixed64,5,opt,name=now,proto3" json:"now,omitempty"`
+	Discard       *DataDiscard           `protobuf:"bytes,60,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3647,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3660,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3496,6 +3698,13 @@ func (x *DataUnlinkRequest) GetNow() int64 {
 	return 0
 }
 
+func (x *DataUnlinkRequest) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
 type DataRenameRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3505,13 +3714,14 @@ type DataRenameRequest struct {
 	NewName       []byte                 `protobuf:"bytes,5,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
 	Flags         uint32                 `protobuf:"varint,6,opt,name=flags,proto3" json:"flags,omitempty"`
 	Now           int64                  `protobuf:"fixed64,7,opt,name=now,proto3" json:"now,omitempty"`
+	Discard       *DataDiscard           `protobuf:"bytes,60,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3733,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3746,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3588,6 +3798,13 @@ func (x *DataRenameRequest) GetNow() int64 {
 	return 0
 }
 
+func (x *DataRenameRequest) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
 type DataSetAttrRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3607,7 +3824,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3836,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3849,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3723,7 +3940,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3952,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3965,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3784,7 +4001,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +4013,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +4026,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3863,7 +4080,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4092,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4105,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4011,7 +4228,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4240,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4253,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4107,7 +4324,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +4336,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +4349,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4224,7 +4441,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4453,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4466,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4289,7 +4506,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4518,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4531,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4334,7 +4551,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4563,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4576,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4388,7 +4605,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4617,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4630,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4454,7 +4671,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4683,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4696,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -4506,7 +4723,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4735,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4748,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -4559,7 +4776,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4571,7 +4788,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4584,7 +4801,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4618,7 +4835,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4847,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4860,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4669,7 +4886,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4898,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4911,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4714,7 +4931,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4943,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4956,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4766,7 +4983,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +4995,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +5008,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4816,7 +5033,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +5045,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +5058,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 type DataCareRequest struct {
@@ -4854,7 +5071,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +5083,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +5096,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4925,7 +5142,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5154,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5167,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5104,13 +5321,15 @@ type DataCopies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copies        uint32                 `protobuf:"varint,1,opt,name=copies,proto3" json:"copies,omitempty"`
 	Blocks        uint64                 `protobuf:"varint,2,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	Custom        uint64                 `protobuf:"varint,40,opt,name=custom,proto3" json:"custom,omitempty"`                        // of those, the ones that should have another number of copies than the default
+	CustomFew     uint64                 `protobuf:"varint,41,opt,name=custom_few,json=customFew,proto3" json:"custom_few,omitempty"` // of custom, the ones that have too few
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5341,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5354,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5148,6 +5367,20 @@ func (x *DataCopies) GetCopies() uint32 {
 func (x *DataCopies) GetBlocks() uint64 {
 	if x != nil {
 		return x.Blocks
+	}
+	return 0
+}
+
+func (x *DataCopies) GetCustom() uint64 {
+	if x != nil {
+		return x.Custom
+	}
+	return 0
+}
+
+func (x *DataCopies) GetCustomFew() uint64 {
+	if x != nil {
+		return x.CustomFew
 	}
 	return 0
 }
@@ -5167,7 +5400,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5179,7 +5412,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5192,7 +5425,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5257,7 +5490,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5269,7 +5502,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5282,7 +5515,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5331,7 +5564,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5576,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5589,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5392,7 +5625,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5637,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5650,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5466,7 +5699,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5711,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5724,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5583,7 +5816,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5828,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5841,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5703,7 +5936,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +5948,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +5961,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5797,7 +6030,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5809,7 +6042,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5822,7 +6055,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5899,7 +6132,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6144,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6157,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5958,7 +6191,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +6203,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +6216,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6012,7 +6245,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6024,7 +6257,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6037,7 +6270,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6075,16 +6308,17 @@ type BlockPutRequest struct {
 	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
 	Size          uint32                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
-	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`  // file.Sums of the whole block; none from a node before 0.10
-	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // a node to pass the block on to; nodes before 0.10 do not
-	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"` // of PutSmall: answer when the block is on disk
+	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`                   // file.Sums of the whole block; none from a node before 0.10
+	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"`                  // a node to pass the block on to; nodes before 0.10 do not
+	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"`                  // of PutSmall: answer when the block is on disk
+	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6096,7 +6330,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6109,7 +6343,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6168,6 +6402,13 @@ func (x *BlockPutRequest) GetSync() bool {
 	return false
 }
 
+func (x *BlockPutRequest) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
+}
+
 type BlockPutReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Synced        bool                   `protobuf:"varint,1,opt,name=synced,proto3" json:"synced,omitempty"` // nodes before 0.11 do not heed sync
@@ -6177,7 +6418,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6189,7 +6430,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6202,7 +6443,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6222,13 +6463,14 @@ type BlockReadRequest struct {
 	// A worker names the file that has the block, and where.
 	Ino           uint64 `protobuf:"varint,50,opt,name=ino,proto3" json:"ino,omitempty"`
 	FileOff       int64  `protobuf:"varint,51,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	Snapshot      uint64 `protobuf:"varint,52,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6240,7 +6482,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6253,7 +6495,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6305,6 +6547,13 @@ func (x *BlockReadRequest) GetFileOff() int64 {
 	return 0
 }
 
+func (x *BlockReadRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type BlockReadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
@@ -6315,7 +6564,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6327,7 +6576,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6340,7 +6589,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6367,7 +6616,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6379,7 +6628,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6392,7 +6641,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6417,7 +6666,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6678,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6691,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 type BlockSyncRequest struct {
@@ -6454,7 +6703,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6466,7 +6715,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6479,7 +6728,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6497,7 +6746,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6758,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6771,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 type BlockSpaceRequest struct {
@@ -6534,7 +6783,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6546,7 +6795,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6559,7 +6808,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6581,7 +6830,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6842,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6855,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6647,7 +6896,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6659,7 +6908,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6672,7 +6921,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6698,7 +6947,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6710,7 +6959,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6723,7 +6972,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6743,7 +6992,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +7004,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +7017,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6789,14 +7038,15 @@ type BlockFetch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Block         []byte                 `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"` // to fetch it from, best first
+	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`         // to fetch it from, best first
+	Uncompressed  bool                   `protobuf:"varint,40,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"` // store it as it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6808,7 +7058,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,7 +7071,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6845,6 +7095,13 @@ func (x *BlockFetch) GetNodes() []uint64 {
 	return nil
 }
 
+func (x *BlockFetch) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
+}
+
 type BlockFetchReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Blocks        []*BlockFetched        `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"` // one each
@@ -6854,7 +7111,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6866,7 +7123,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6879,7 +7136,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6899,7 +7156,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7168,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7181,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6951,7 +7208,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6963,7 +7220,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6976,7 +7233,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7002,7 +7259,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7014,7 +7271,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7027,7 +7284,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7048,7 +7305,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7317,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7330,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7107,7 +7364,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7119,7 +7376,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7132,7 +7389,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7158,7 +7415,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7170,7 +7427,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7183,7 +7440,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7202,7 +7459,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7214,7 +7471,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7227,7 +7484,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7246,13 +7503,14 @@ type DataPermitRequest struct {
 	Subtree       bool                   `protobuf:"varint,5,opt,name=subtree,proto3" json:"subtree,omitempty"`
 	Block         []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
 	FileOff       int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,45,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7264,7 +7522,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7277,7 +7535,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -7329,6 +7587,13 @@ func (x *DataPermitRequest) GetFileOff() int64 {
 	return 0
 }
 
+func (x *DataPermitRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type DataPermitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -7338,7 +7603,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +7615,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +7628,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -7382,7 +7647,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7394,7 +7659,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7407,7 +7672,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -7421,7 +7686,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x14data_writeback.proto\x1a\trpc.proto\"\x95\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xf6\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7437,7 +7702,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05ctime\x18\v \x01(\x10R\x05ctime\x12\x14\n" +
 	"\x05btime\x18\f \x01(\x10R\x05btime\x12\x16\n" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
-	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x10\n" +
+	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x14\n" +
+	"\x05trash\x18< \x01(\x04R\x05trash\x12\x19\n" +
+	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x16\n" +
+	"\x06quotas\x18F \x03(\x04R\x06quotas\x12\x16\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
 	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\"\xa1\x02\n" +
@@ -7548,7 +7817,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04attr\x18\x02 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\"c\n" +
 	"\rDataListReply\x12*\n" +
 	"\aentries\x18\x01 \x03(\v2\x10.dc.v1.DataEntryR\aentries\x12&\n" +
-	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"S\n" +
+	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"\xc7\x01\n" +
+	"\x15DataReadSnapshotReply\x12#\n" +
+	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12*\n" +
+	"\aentries\x18\x02 \x03(\v2\x10.dc.v1.DataEntryR\aentries\x121\n" +
+	"\acontent\x18\x03 \x01(\v2\x17.dc.v1.DataContentReplyR\acontent\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
+	"\x05names\x18\x05 \x03(\tR\x05names\"S\n" +
 	"\x11DataReadlinkReply\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\fR\x06target\x12&\n" +
 	"\x05grant\x18\x02 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"_\n" +
@@ -7565,10 +7840,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
-	"\x05flags\x18\x05 \x01(\rR\x05flags\"O\n" +
+	"\x05flags\x18\x05 \x01(\rR\x05flags\"l\n" +
 	"\x10DataSpaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05slots\x18\x02 \x01(\bR\x05slots\"\xba\x02\n" +
+	"\x05slots\x18\x02 \x01(\bR\x05slots\x12\x1b\n" +
+	"\twant_room\x18< \x01(\bR\bwantRoom\"\xe1\x02\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
@@ -7582,7 +7858,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04load\x18\n" +
 	" \x01(\x01R\x04load\x12\x1f\n" +
 	"\vplanner_off\x18\v \x01(\bR\n" +
-	"plannerOff\"J\n" +
+	"plannerOff\x12%\n" +
+	"\x0eemptying_trash\x18< \x01(\bR\remptyingTrash\"J\n" +
 	"\bDataSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
@@ -7687,13 +7964,20 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x03 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\fR\x04name\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x10R\x03now\"\x8a\x01\n" +
+	"\x03now\x18\x05 \x01(\x10R\x03now\"\x85\x01\n" +
+	"\vDataDiscard\x12\x12\n" +
+	"\x04tree\x18\x01 \x01(\x04R\x04tree\x12\x14\n" +
+	"\x05trash\x18\x02 \x01(\x04R\x05trash\x12\x18\n" +
+	"\aremover\x18\x03 \x01(\x06R\aremover\x12\x14\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\x12\x1c\n" +
+	"\trestoring\x18\x05 \x01(\bR\trestoring\"\xb8\x01\n" +
 	"\x11DataUnlinkRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x10\n" +
 	"\x03dir\x18\x04 \x01(\bR\x03dir\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x10R\x03now\"\xc8\x01\n" +
+	"\x03now\x18\x05 \x01(\x10R\x03now\x12,\n" +
+	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xf6\x01\n" +
 	"\x11DataRenameRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -7702,7 +7986,8 @@ const file_data_service_proto_rawDesc = "" +
 	"new_parent\x18\x04 \x01(\x04R\tnewParent\x12\x19\n" +
 	"\bnew_name\x18\x05 \x01(\fR\anewName\x12\x14\n" +
 	"\x05flags\x18\x06 \x01(\rR\x05flags\x12\x10\n" +
-	"\x03now\x18\a \x01(\x10R\x03now\"\xdc\x02\n" +
+	"\x03now\x18\a \x01(\x10R\x03now\x12,\n" +
+	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xdc\x02\n" +
 	"\x12DataSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x17\n" +
@@ -7844,11 +8129,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06wanted\x18\x13 \x01(\x04R\x06wanted\x12\x1d\n" +
 	"\n" +
 	"rate_limit\x18\x14 \x01(\x03R\trateLimit\x121\n" +
-	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"<\n" +
+	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"s\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +
-	"\x06blocks\x18\x02 \x01(\x04R\x06blocks\"\x9f\x01\n" +
+	"\x06blocks\x18\x02 \x01(\x04R\x06blocks\x12\x16\n" +
+	"\x06custom\x18( \x01(\x04R\x06custom\x12\x1d\n" +
+	"\n" +
+	"custom_few\x18) \x01(\x04R\tcustomFew\"\x9f\x01\n" +
 	"\tDataStore\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -7926,7 +8214,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12-\n" +
 	"\awaiting\x18\x02 \x03(\v2\x13.dc.v1.DataFileLockR\awaiting\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x04R\amissing\"\xc4\x01\n" +
+	"\amissing\x18\x04 \x01(\x04R\amissing\"\xe8\x01\n" +
 	"\x0fBlockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -7935,9 +8223,10 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x06 \x01(\fR\x04sums\x12\x12\n" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
-	"\x04sync\x18\b \x01(\bR\x04sync\"'\n" +
+	"\x04sync\x18\b \x01(\bR\x04sync\x12\"\n" +
+	"\funcompressed\x18( \x01(\bR\funcompressed\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
-	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xbc\x01\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xd8\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -7945,7 +8234,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03len\x18\x04 \x01(\rR\x03len\x12\x1a\n" +
 	"\bverifies\x18\x05 \x01(\bR\bverifies\x12\x10\n" +
 	"\x03ino\x182 \x01(\x04R\x03ino\x12\x19\n" +
-	"\bfile_off\x183 \x01(\x03R\afileOff\"8\n" +
+	"\bfile_off\x183 \x01(\x03R\afileOff\x12\x1a\n" +
+	"\bsnapshot\x184 \x01(\x04R\bsnapshot\"8\n" +
 	"\x0eBlockReadReply\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x02 \x01(\fR\x04sums\"S\n" +
@@ -7970,12 +8260,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05sizes\x18\x01 \x03(\rR\x05sizes\"e\n" +
 	"\x11BlockFetchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"L\n" +
+	"\x06blocks\x18\x02 \x03(\v2\x11.dc.v1.BlockFetchR\x06blocks\"p\n" +
 	"\n" +
 	"BlockFetch\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\">\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\"\n" +
+	"\funcompressed\x18( \x01(\bR\funcompressed\">\n" +
 	"\x0fBlockFetchReply\x12+\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x13.dc.v1.BlockFetchedR\x06blocks\"4\n" +
 	"\fBlockFetched\x12\x12\n" +
@@ -7996,7 +8287,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13BlockCollectRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"-\n" +
 	"\x11BlockCollectReply\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xc5\x01\n" +
+	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xe1\x01\n" +
 	"\x11DataPermitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -8004,7 +8295,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06access\x18\x04 \x01(\rR\x06access\x12\x18\n" +
 	"\asubtree\x18\x05 \x01(\bR\asubtree\x12\x14\n" +
 	"\x05block\x18\x06 \x01(\fR\x05block\x12\x19\n" +
-	"\bfile_off\x18\a \x01(\x03R\afileOff\"%\n" +
+	"\bfile_off\x18\a \x01(\x03R\afileOff\x12\x1a\n" +
+	"\bsnapshot\x18- \x01(\x04R\bsnapshot\"%\n" +
 	"\x0fDataPermitReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\",\n" +
 	"\x12DataAncestorsReply\x12\x16\n" +
@@ -8017,14 +8309,16 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xf4\x16\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xd9\x1b\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
 	"\x04Open\x12\x16.dc.v1.DataOpenRequest\x1a\x17.dc.v1.DataContentReply\x12=\n" +
 	"\aContent\x12\x19.dc.v1.DataContentRequest\x1a\x17.dc.v1.DataContentReply\x124\n" +
 	"\x04List\x12\x16.dc.v1.DataListRequest\x1a\x14.dc.v1.DataListReply\x127\n" +
-	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12<\n" +
+	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12=\n" +
+	"\aChanges\x12\x19.dc.v1.DataChangesRequest\x1a\x17.dc.v1.DataChangesReply\x12<\n" +
+	"\aLineage\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12<\n" +
 	"\bReadlink\x12\x16.dc.v1.DataStatRequest\x1a\x18.dc.v1.DataReadlinkReply\x12:\n" +
 	"\bGetXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x15.dc.v1.DataXattrReply\x12>\n" +
 	"\tListXattr\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataListXattrReply\x127\n" +
@@ -8038,7 +8332,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\aSetAttr\x12\x19.dc.v1.DataSetAttrRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Commit\x12\x18.dc.v1.DataCommitRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Append\x12\x18.dc.v1.DataAppendRequest\x1a\x14.dc.v1.DataAttrReply\x126\n" +
-	"\x05Clone\x12\x17.dc.v1.DataCloneRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
+	"\x05Clone\x12\x17.dc.v1.DataCloneRequest\x1a\x14.dc.v1.DataAttrReply\x12C\n" +
+	"\tCloneTree\x12\x1b.dc.v1.DataCloneTreeRequest\x1a\x19.dc.v1.DataCloneTreeReply\x12<\n" +
 	"\bSetXattr\x12\x1a.dc.v1.DataSetXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
 	"\vRemoveXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12:\n" +
 	"\x06Report\x12\x18.dc.v1.DataReportRequest\x1a\x16.dc.v1.DataReportReply\x124\n" +
@@ -8064,8 +8359,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
 	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply\x12:\n" +
 	"\x06Permit\x12\x18.dc.v1.DataPermitRequest\x1a\x16.dc.v1.DataPermitReply\x12>\n" +
-	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12>\n" +
-	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x12@\n" +
+	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12D\n" +
+	"\fTakeSnapshot\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12D\n" +
+	"\fDropSnapshot\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12A\n" +
+	"\tSnapshots\x12\x1a.dc.v1.DataSnapshotRequest\x1a\x18.dc.v1.DataSnapshotReply\x12L\n" +
+	"\fReadSnapshot\x12\x1e.dc.v1.DataReadSnapshotRequest\x1a\x1c.dc.v1.DataReadSnapshotReply\x12L\n" +
+	"\fSnapshotStep\x12\x1e.dc.v1.DataSnapshotStepRequest\x1a\x1c.dc.v1.DataSnapshotStepReply\x12>\n" +
+	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x126\n" +
+	"\x05Quota\x12\x16.dc.v1.DataStatRequest\x1a\x15.dc.v1.DataQuotaReply\x12@\n" +
 	"\bDelegate\x12\x1a.dc.v1.DataDelegateRequest\x1a\x18.dc.v1.DataDelegateReply\x12R\n" +
 	"\x0eKeepDelegation\x12 .dc.v1.DataKeepDelegationRequest\x1a\x1e.dc.v1.DataKeepDelegationReply\x12C\n" +
 	"\tWriteBack\x12\x1b.dc.v1.DataWriteBackRequest\x1a\x19.dc.v1.DataWriteBackReply2\xcc\x05\n" +
@@ -8096,7 +8397,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -8118,318 +8419,353 @@ var file_data_service_proto_goTypes = []any{
 	(*DataListRequest)(nil),           // 17: dc.v1.DataListRequest
 	(*DataEntry)(nil),                 // 18: dc.v1.DataEntry
 	(*DataListReply)(nil),             // 19: dc.v1.DataListReply
-	(*DataReadlinkReply)(nil),         // 20: dc.v1.DataReadlinkReply
-	(*DataXattrRequest)(nil),          // 21: dc.v1.DataXattrRequest
-	(*DataXattrReply)(nil),            // 22: dc.v1.DataXattrReply
-	(*DataListXattrReply)(nil),        // 23: dc.v1.DataListXattrReply
-	(*DataSetXattrRequest)(nil),       // 24: dc.v1.DataSetXattrRequest
-	(*DataSpaceRequest)(nil),          // 25: dc.v1.DataSpaceRequest
-	(*DataSpaceReply)(nil),            // 26: dc.v1.DataSpaceReply
-	(*DataSlot)(nil),                  // 27: dc.v1.DataSlot
-	(*DataSlotUse)(nil),               // 28: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),          // 29: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),            // 30: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),        // 31: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),          // 32: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),           // 33: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),             // 34: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),        // 35: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),          // 36: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),         // 37: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),           // 38: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),          // 39: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),            // 40: dc.v1.DataKnowsReply
-	(*DataStop)(nil),                  // 41: dc.v1.DataStop
-	(*DataTallyRequest)(nil),          // 42: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),                // 43: dc.v1.DataLinked
-	(*DataTallyReply)(nil),            // 44: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),           // 45: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),             // 46: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),           // 47: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),           // 48: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),         // 49: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 50: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 51: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 52: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 53: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 54: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 55: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 56: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 57: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 58: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 59: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 60: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 61: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 62: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 63: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 64: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 65: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 66: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 67: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 68: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 69: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 70: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 71: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 72: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 73: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 74: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 75: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 76: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 77: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 78: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 79: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 80: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 81: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 82: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 83: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 84: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 85: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 86: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 87: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 88: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 89: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 90: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 91: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 92: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 93: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 94: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 95: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 96: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 97: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 98: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 99: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 100: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 101: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 102: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 103: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 104: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 105: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 106: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 107: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 108: dc.v1.DataSettings
-	(*Header)(nil),                    // 109: dc.v1.Header
-	(*DataConfigureRequest)(nil),      // 110: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 111: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 112: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 113: dc.v1.DataWriteBackRequest
-	(*DataDelegateReply)(nil),         // 114: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 115: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 116: dc.v1.DataWriteBackReply
+	(*DataReadSnapshotReply)(nil),     // 20: dc.v1.DataReadSnapshotReply
+	(*DataReadlinkReply)(nil),         // 21: dc.v1.DataReadlinkReply
+	(*DataXattrRequest)(nil),          // 22: dc.v1.DataXattrRequest
+	(*DataXattrReply)(nil),            // 23: dc.v1.DataXattrReply
+	(*DataListXattrReply)(nil),        // 24: dc.v1.DataListXattrReply
+	(*DataSetXattrRequest)(nil),       // 25: dc.v1.DataSetXattrRequest
+	(*DataSpaceRequest)(nil),          // 26: dc.v1.DataSpaceRequest
+	(*DataSpaceReply)(nil),            // 27: dc.v1.DataSpaceReply
+	(*DataSlot)(nil),                  // 28: dc.v1.DataSlot
+	(*DataSlotUse)(nil),               // 29: dc.v1.DataSlotUse
+	(*DataWeighRequest)(nil),          // 30: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),            // 31: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),        // 32: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),          // 33: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),           // 34: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),             // 35: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),        // 36: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),          // 37: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),         // 38: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),           // 39: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),          // 40: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),            // 41: dc.v1.DataKnowsReply
+	(*DataStop)(nil),                  // 42: dc.v1.DataStop
+	(*DataTallyRequest)(nil),          // 43: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),                // 44: dc.v1.DataLinked
+	(*DataTallyReply)(nil),            // 45: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),           // 46: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),             // 47: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),           // 48: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),           // 49: dc.v1.DataLinkRequest
+	(*DataDiscard)(nil),               // 50: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 51: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 52: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 53: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 54: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 55: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 56: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 57: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 58: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 59: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 60: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 61: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 62: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 63: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 64: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 65: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 66: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 67: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 68: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 69: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 70: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 71: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 72: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 73: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 74: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 75: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 76: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 77: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 78: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 79: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 80: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 81: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 82: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 83: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 84: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 85: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 86: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 87: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 88: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 89: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 90: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 91: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 92: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 93: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 94: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 95: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 96: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 97: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 98: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 99: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 100: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 101: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 102: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 103: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 104: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 105: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 106: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 107: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 108: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 109: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 110: dc.v1.DataSettings
+	(*Header)(nil),                    // 111: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 112: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 113: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 114: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 115: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 116: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 117: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 118: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 119: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 120: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 121: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 122: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 123: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 124: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 125: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 126: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 127: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 128: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	108, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	109, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	111, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	109, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	109, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	111, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	111, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	109, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	109, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	109, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	109, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	111, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	111, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	111, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	111, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	109, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	111, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 21: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	109, // 22: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	109, // 23: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	109, // 24: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	27,  // 25: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	28,  // 26: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	109, // 27: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	28,  // 28: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	109, // 29: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	109, // 30: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	109, // 31: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	109, // 32: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	109, // 33: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	109, // 34: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	41,  // 35: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	43,  // 36: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	41,  // 37: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	109, // 38: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	109, // 39: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	109, // 40: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	109, // 41: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	109, // 42: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	109, // 43: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	109, // 44: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	52,  // 45: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	53,  // 46: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	109, // 47: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	52,  // 48: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	109, // 49: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	109, // 50: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	109, // 51: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	109, // 52: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	109, // 53: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	65,  // 54: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	109, // 55: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	67,  // 56: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	109, // 57: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	71,  // 58: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	72,  // 59: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	32,  // 60: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	109, // 61: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	75,  // 62: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	109, // 63: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 64: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	76,  // 65: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	76,  // 66: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	76,  // 67: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	109, // 68: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 69: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	109, // 70: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 71: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	76,  // 72: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	109, // 73: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	109, // 74: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	109, // 75: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	109, // 76: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	109, // 77: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	109, // 78: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	109, // 79: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	96,  // 80: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	98,  // 81: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	109, // 82: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	109, // 83: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	109, // 84: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	109, // 85: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 86: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 87: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 88: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 89: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 90: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	42,  // 91: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 92: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	21,  // 93: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 94: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	25,  // 95: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	47,  // 96: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	48,  // 97: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	49,  // 98: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	49,  // 99: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	50,  // 100: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	51,  // 101: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	54,  // 102: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	55,  // 103: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	56,  // 104: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	24,  // 105: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	21,  // 106: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	57,  // 107: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	59,  // 108: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	61,  // 109: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	63,  // 110: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	66,  // 111: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	69,  // 112: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 113: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 114: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 115: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	73,  // 116: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	77,  // 117: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	77,  // 118: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	77,  // 119: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	79,  // 120: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	81,  // 121: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	35,  // 122: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	37,  // 123: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	33,  // 124: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	29,  // 125: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	31,  // 126: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	39,  // 127: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	45,  // 128: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	105, // 129: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 130: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	110, // 131: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	111, // 132: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	112, // 133: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	113, // 134: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	83,  // 135: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	83,  // 136: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	85,  // 137: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	85,  // 138: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	87,  // 139: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	89,  // 140: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	91,  // 141: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	93,  // 142: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	95,  // 143: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	99,  // 144: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	101, // 145: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	103, // 146: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 147: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 148: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 149: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 150: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 151: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	44,  // 152: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	20,  // 153: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	22,  // 154: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	23,  // 155: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	26,  // 156: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 157: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 158: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 159: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 160: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 161: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 162: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 163: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 164: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 165: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 166: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 167: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	58,  // 168: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	60,  // 169: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	62,  // 170: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	64,  // 171: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	68,  // 172: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	70,  // 173: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 174: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 175: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 176: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	74,  // 177: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	78,  // 178: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	78,  // 179: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	78,  // 180: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	80,  // 181: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	82,  // 182: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	36,  // 183: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	38,  // 184: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	34,  // 185: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	30,  // 186: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	32,  // 187: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	40,  // 188: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	46,  // 189: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	106, // 190: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	107, // 191: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	2,   // 192: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	114, // 193: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	115, // 194: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	116, // 195: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	84,  // 196: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	84,  // 197: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	86,  // 198: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	86,  // 199: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	88,  // 200: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	90,  // 201: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	92,  // 202: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	94,  // 203: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	97,  // 204: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	100, // 205: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	102, // 206: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	104, // 207: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	147, // [147:208] is the sub-list for method output_type
-	86,  // [86:147] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	1,   // 21: dc.v1.DataReadSnapshotReply.attr:type_name -> dc.v1.DataAttr
+	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
+	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
+	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	111, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	111, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	111, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	111, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	111, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	111, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	111, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	111, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	111, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	111, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	44,  // 39: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	42,  // 40: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	111, // 41: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	111, // 42: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	111, // 43: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	111, // 44: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	50,  // 45: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	111, // 46: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	50,  // 47: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	111, // 48: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	111, // 49: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	54,  // 50: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	55,  // 51: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	111, // 52: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	54,  // 53: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	111, // 54: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	111, // 55: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	111, // 56: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	111, // 57: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	111, // 58: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	67,  // 59: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	111, // 60: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	69,  // 61: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	111, // 62: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	73,  // 63: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	74,  // 64: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	33,  // 65: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	111, // 66: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	77,  // 67: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	111, // 68: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 69: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	78,  // 70: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	78,  // 71: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	78,  // 72: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	111, // 73: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	78,  // 74: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	111, // 75: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	78,  // 76: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	78,  // 77: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	111, // 78: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	111, // 79: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	111, // 80: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	111, // 81: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	111, // 82: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	111, // 83: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	111, // 84: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	98,  // 85: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	100, // 86: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	111, // 87: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	111, // 88: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	111, // 89: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	111, // 90: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 91: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 92: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 93: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 94: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 95: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 96: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	112, // 97: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 98: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 99: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 100: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 101: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 102: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	48,  // 103: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	49,  // 104: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	51,  // 105: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	51,  // 106: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	52,  // 107: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	53,  // 108: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	56,  // 109: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	57,  // 110: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	58,  // 111: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	113, // 112: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 113: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 114: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	59,  // 115: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	61,  // 116: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	63,  // 117: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	65,  // 118: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	68,  // 119: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	71,  // 120: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 121: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 122: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 123: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	75,  // 124: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	79,  // 125: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	79,  // 126: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	79,  // 127: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	81,  // 128: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	83,  // 129: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 130: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 131: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 132: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 133: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 134: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 135: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	46,  // 136: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	107, // 137: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 138: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	114, // 139: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	114, // 140: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	114, // 141: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	115, // 142: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	116, // 143: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	117, // 144: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 145: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	118, // 146: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	119, // 147: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	120, // 148: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	85,  // 149: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	85,  // 150: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	87,  // 151: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	87,  // 152: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	89,  // 153: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	91,  // 154: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	93,  // 155: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	95,  // 156: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	97,  // 157: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	101, // 158: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	103, // 159: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	105, // 160: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 161: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 162: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 163: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 164: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 165: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	45,  // 166: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	121, // 167: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	109, // 168: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 169: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 170: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 171: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 172: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 173: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 174: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 175: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 176: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 177: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 178: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 179: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 180: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 181: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	122, // 182: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 183: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 184: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	60,  // 185: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	62,  // 186: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	64,  // 187: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	66,  // 188: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	70,  // 189: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	72,  // 190: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 191: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 192: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 193: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	76,  // 194: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	80,  // 195: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	80,  // 196: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	80,  // 197: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	82,  // 198: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	84,  // 199: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 200: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 201: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 202: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 203: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 204: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 205: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	47,  // 206: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	108, // 207: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	109, // 208: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	123, // 209: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 210: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	123, // 211: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 212: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	124, // 213: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 214: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	125, // 215: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	126, // 216: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	127, // 217: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	128, // 218: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	86,  // 219: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	86,  // 220: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	88,  // 221: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	88,  // 222: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	90,  // 223: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	92,  // 224: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	94,  // 225: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	96,  // 226: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	99,  // 227: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	102, // 228: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	104, // 229: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	106, // 230: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	161, // [161:231] is the sub-list for method output_type
+	91,  // [91:161] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8437,19 +8773,23 @@ func file_data_service_proto_init() {
 	if File_data_service_proto != nil {
 		return
 	}
+	file_data_quota_proto_init()
+	file_data_snapshot_proto_init()
+	file_data_clone_proto_init()
+	file_data_watch_proto_init()
 	file_data_writeback_proto_init()
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[30].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[46].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[50].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[53].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[47].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   107,
+			NumMessages:   109,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

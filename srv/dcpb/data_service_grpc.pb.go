@@ -28,6 +28,8 @@ const (
 	Data_Content_FullMethodName        = "/dc.v1.Data/Content"
 	Data_List_FullMethodName           = "/dc.v1.Data/List"
 	Data_Tally_FullMethodName          = "/dc.v1.Data/Tally"
+	Data_Changes_FullMethodName        = "/dc.v1.Data/Changes"
+	Data_Lineage_FullMethodName        = "/dc.v1.Data/Lineage"
 	Data_Readlink_FullMethodName       = "/dc.v1.Data/Readlink"
 	Data_GetXattr_FullMethodName       = "/dc.v1.Data/GetXattr"
 	Data_ListXattr_FullMethodName      = "/dc.v1.Data/ListXattr"
@@ -41,6 +43,7 @@ const (
 	Data_Commit_FullMethodName         = "/dc.v1.Data/Commit"
 	Data_Append_FullMethodName         = "/dc.v1.Data/Append"
 	Data_Clone_FullMethodName          = "/dc.v1.Data/Clone"
+	Data_CloneTree_FullMethodName      = "/dc.v1.Data/CloneTree"
 	Data_SetXattr_FullMethodName       = "/dc.v1.Data/SetXattr"
 	Data_RemoveXattr_FullMethodName    = "/dc.v1.Data/RemoveXattr"
 	Data_Report_FullMethodName         = "/dc.v1.Data/Report"
@@ -67,7 +70,13 @@ const (
 	Data_Path_FullMethodName           = "/dc.v1.Data/Path"
 	Data_Permit_FullMethodName         = "/dc.v1.Data/Permit"
 	Data_Ancestors_FullMethodName      = "/dc.v1.Data/Ancestors"
+	Data_TakeSnapshot_FullMethodName   = "/dc.v1.Data/TakeSnapshot"
+	Data_DropSnapshot_FullMethodName   = "/dc.v1.Data/DropSnapshot"
+	Data_Snapshots_FullMethodName      = "/dc.v1.Data/Snapshots"
+	Data_ReadSnapshot_FullMethodName   = "/dc.v1.Data/ReadSnapshot"
+	Data_SnapshotStep_FullMethodName   = "/dc.v1.Data/SnapshotStep"
 	Data_Configure_FullMethodName      = "/dc.v1.Data/Configure"
+	Data_Quota_FullMethodName          = "/dc.v1.Data/Quota"
 	Data_Delegate_FullMethodName       = "/dc.v1.Data/Delegate"
 	Data_KeepDelegation_FullMethodName = "/dc.v1.Data/KeepDelegation"
 	Data_WriteBack_FullMethodName      = "/dc.v1.Data/WriteBack"
@@ -84,6 +93,10 @@ type DataClient interface {
 	List(ctx context.Context, in *DataListRequest, opts ...grpc.CallOption) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataTallyReply, error)
+	// Changes gives the group's next changes below a directory. Since 0.12.
+	Changes(ctx context.Context, in *DataChangesRequest, opts ...grpc.CallOption) (*DataChangesReply, error)
+	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
+	Lineage(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
 	Readlink(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataReadlinkReply, error)
 	GetXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataXattrReply, error)
 	ListXattr(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataListXattrReply, error)
@@ -98,6 +111,8 @@ type DataClient interface {
 	Commit(ctx context.Context, in *DataCommitRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Append(ctx context.Context, in *DataAppendRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Clone(ctx context.Context, in *DataCloneRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
+	CloneTree(ctx context.Context, in *DataCloneTreeRequest, opts ...grpc.CallOption) (*DataCloneTreeReply, error)
 	SetXattr(ctx context.Context, in *DataSetXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	RemoveXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -149,8 +164,18 @@ type DataClient interface {
 	Permit(ctx context.Context, in *DataPermitRequest, opts ...grpc.CallOption) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
+	// TakeSnapshot, DropSnapshot and Snapshots are served by data/0. Since 0.12, like the next two.
+	TakeSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	DropSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	Snapshots(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error)
+	// ReadSnapshot reads an inode as it was at a snapshot.
+	ReadSnapshot(ctx context.Context, in *DataReadSnapshotRequest, opts ...grpc.CallOption) (*DataReadSnapshotReply, error)
+	// SnapshotStep does a group's part for another leader.
+	SnapshotStep(ctx context.Context, in *DataSnapshotStepRequest, opts ...grpc.CallOption) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// Quota tells what this group knows of a directory's quota. Any group answers.
+	Quota(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataQuotaReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
 	Delegate(ctx context.Context, in *DataDelegateRequest, opts ...grpc.CallOption) (*DataDelegateReply, error)
 	// KeepDelegation renews a delegation, and waits a moment for its recall.
@@ -221,6 +246,26 @@ func (c *dataClient) Tally(ctx context.Context, in *DataTallyRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataTallyReply)
 	err := c.cc.Invoke(ctx, Data_Tally_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Changes(ctx context.Context, in *DataChangesRequest, opts ...grpc.CallOption) (*DataChangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataChangesReply)
+	err := c.cc.Invoke(ctx, Data_Changes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Lineage(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAncestorsReply)
+	err := c.cc.Invoke(ctx, Data_Lineage_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -351,6 +396,16 @@ func (c *dataClient) Clone(ctx context.Context, in *DataCloneRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataAttrReply)
 	err := c.cc.Invoke(ctx, Data_Clone_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) CloneTree(ctx context.Context, in *DataCloneTreeRequest, opts ...grpc.CallOption) (*DataCloneTreeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataCloneTreeReply)
+	err := c.cc.Invoke(ctx, Data_CloneTree_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -620,10 +675,70 @@ func (c *dataClient) Ancestors(ctx context.Context, in *DataStatRequest, opts ..
 	return out, nil
 }
 
+func (c *dataClient) TakeSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_TakeSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) DropSnapshot(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_DropSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Snapshots(ctx context.Context, in *DataSnapshotRequest, opts ...grpc.CallOption) (*DataSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_Snapshots_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) ReadSnapshot(ctx context.Context, in *DataReadSnapshotRequest, opts ...grpc.CallOption) (*DataReadSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataReadSnapshotReply)
+	err := c.cc.Invoke(ctx, Data_ReadSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) SnapshotStep(ctx context.Context, in *DataSnapshotStepRequest, opts ...grpc.CallOption) (*DataSnapshotStepReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSnapshotStepReply)
+	err := c.cc.Invoke(ctx, Data_SnapshotStep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataAttrReply)
 	err := c.cc.Invoke(ctx, Data_Configure_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Quota(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataQuotaReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataQuotaReply)
+	err := c.cc.Invoke(ctx, Data_Quota_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -671,6 +786,10 @@ type DataServer interface {
 	List(context.Context, *DataListRequest) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error)
+	// Changes gives the group's next changes below a directory. Since 0.12.
+	Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error)
+	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
+	Lineage(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
 	Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error)
 	GetXattr(context.Context, *DataXattrRequest) (*DataXattrReply, error)
 	ListXattr(context.Context, *DataStatRequest) (*DataListXattrReply, error)
@@ -685,6 +804,8 @@ type DataServer interface {
 	Commit(context.Context, *DataCommitRequest) (*DataAttrReply, error)
 	Append(context.Context, *DataAppendRequest) (*DataAttrReply, error)
 	Clone(context.Context, *DataCloneRequest) (*DataAttrReply, error)
+	// CloneTree takes one step of the copy of a file or tree. Since 0.12.
+	CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error)
 	SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error)
 	RemoveXattr(context.Context, *DataXattrRequest) (*DataAttrReply, error)
 	// Report says which inodes a node has open.
@@ -736,8 +857,18 @@ type DataServer interface {
 	Permit(context.Context, *DataPermitRequest) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
+	// TakeSnapshot, DropSnapshot and Snapshots are served by data/0. Since 0.12, like the next two.
+	TakeSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	DropSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	Snapshots(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error)
+	// ReadSnapshot reads an inode as it was at a snapshot.
+	ReadSnapshot(context.Context, *DataReadSnapshotRequest) (*DataReadSnapshotReply, error)
+	// SnapshotStep does a group's part for another leader.
+	SnapshotStep(context.Context, *DataSnapshotStepRequest) (*DataSnapshotStepReply, error)
 	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
 	Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error)
+	// Quota tells what this group knows of a directory's quota. Any group answers.
+	Quota(context.Context, *DataStatRequest) (*DataQuotaReply, error)
 	// Delegate gives the calling node the exclusive use of inodes.
 	Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error)
 	// KeepDelegation renews a delegation, and waits a moment for its recall.
@@ -771,6 +902,12 @@ func (UnimplementedDataServer) List(context.Context, *DataListRequest) (*DataLis
 }
 func (UnimplementedDataServer) Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Tally not implemented")
+}
+func (UnimplementedDataServer) Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
+}
+func (UnimplementedDataServer) Lineage(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Lineage not implemented")
 }
 func (UnimplementedDataServer) Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Readlink not implemented")
@@ -810,6 +947,9 @@ func (UnimplementedDataServer) Append(context.Context, *DataAppendRequest) (*Dat
 }
 func (UnimplementedDataServer) Clone(context.Context, *DataCloneRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Clone not implemented")
+}
+func (UnimplementedDataServer) CloneTree(context.Context, *DataCloneTreeRequest) (*DataCloneTreeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloneTree not implemented")
 }
 func (UnimplementedDataServer) SetXattr(context.Context, *DataSetXattrRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetXattr not implemented")
@@ -889,8 +1029,26 @@ func (UnimplementedDataServer) Permit(context.Context, *DataPermitRequest) (*Dat
 func (UnimplementedDataServer) Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Ancestors not implemented")
 }
+func (UnimplementedDataServer) TakeSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeSnapshot not implemented")
+}
+func (UnimplementedDataServer) DropSnapshot(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DropSnapshot not implemented")
+}
+func (UnimplementedDataServer) Snapshots(context.Context, *DataSnapshotRequest) (*DataSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Snapshots not implemented")
+}
+func (UnimplementedDataServer) ReadSnapshot(context.Context, *DataReadSnapshotRequest) (*DataReadSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadSnapshot not implemented")
+}
+func (UnimplementedDataServer) SnapshotStep(context.Context, *DataSnapshotStepRequest) (*DataSnapshotStepReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SnapshotStep not implemented")
+}
 func (UnimplementedDataServer) Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
+}
+func (UnimplementedDataServer) Quota(context.Context, *DataStatRequest) (*DataQuotaReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Quota not implemented")
 }
 func (UnimplementedDataServer) Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delegate not implemented")
@@ -1026,6 +1184,42 @@ func _Data_Tally_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Tally(ctx, req.(*DataTallyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Changes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Changes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Changes(ctx, req.(*DataChangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Lineage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Lineage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Lineage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Lineage(ctx, req.(*DataStatRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1260,6 +1454,24 @@ func _Data_Clone_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Clone(ctx, req.(*DataCloneRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_CloneTree_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataCloneTreeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).CloneTree(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_CloneTree_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).CloneTree(ctx, req.(*DataCloneTreeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1721,6 +1933,96 @@ func _Data_Ancestors_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_TakeSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).TakeSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_TakeSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).TakeSnapshot(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_DropSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).DropSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_DropSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).DropSnapshot(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Snapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Snapshots(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Snapshots_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Snapshots(ctx, req.(*DataSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_ReadSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataReadSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).ReadSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_ReadSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).ReadSnapshot(ctx, req.(*DataReadSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_SnapshotStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSnapshotStepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).SnapshotStep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_SnapshotStep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).SnapshotStep(ctx, req.(*DataSnapshotStepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataConfigureRequest)
 	if err := dec(in); err != nil {
@@ -1735,6 +2037,24 @@ func _Data_Configure_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Configure(ctx, req.(*DataConfigureRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Quota_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Quota(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Quota_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Quota(ctx, req.(*DataStatRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1825,6 +2145,14 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Data_Tally_Handler,
 		},
 		{
+			MethodName: "Changes",
+			Handler:    _Data_Changes_Handler,
+		},
+		{
+			MethodName: "Lineage",
+			Handler:    _Data_Lineage_Handler,
+		},
+		{
 			MethodName: "Readlink",
 			Handler:    _Data_Readlink_Handler,
 		},
@@ -1875,6 +2203,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Clone",
 			Handler:    _Data_Clone_Handler,
+		},
+		{
+			MethodName: "CloneTree",
+			Handler:    _Data_CloneTree_Handler,
 		},
 		{
 			MethodName: "SetXattr",
@@ -1977,8 +2309,32 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Data_Ancestors_Handler,
 		},
 		{
+			MethodName: "TakeSnapshot",
+			Handler:    _Data_TakeSnapshot_Handler,
+		},
+		{
+			MethodName: "DropSnapshot",
+			Handler:    _Data_DropSnapshot_Handler,
+		},
+		{
+			MethodName: "Snapshots",
+			Handler:    _Data_Snapshots_Handler,
+		},
+		{
+			MethodName: "ReadSnapshot",
+			Handler:    _Data_ReadSnapshot_Handler,
+		},
+		{
+			MethodName: "SnapshotStep",
+			Handler:    _Data_SnapshotStep_Handler,
+		},
+		{
 			MethodName: "Configure",
 			Handler:    _Data_Configure_Handler,
+		},
+		{
+			MethodName: "Quota",
+			Handler:    _Data_Quota_Handler,
 		},
 		{
 			MethodName: "Delegate",

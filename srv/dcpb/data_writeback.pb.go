@@ -25,10 +25,18 @@ const (
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Writeback     *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Writeback *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
+	Compress  *bool                  `protobuf:"varint,2,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	// The numbers are those of file.Settings: 0 is not set, and -1 is file.None.
+	Replicas        int32 `protobuf:"zigzag32,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	TrashNs         int64 `protobuf:"zigzag64,4,opt,name=trash_ns,json=trashNs,proto3" json:"trash_ns,omitempty"`
+	QuotaBytes      int64 `protobuf:"zigzag64,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	QuotaFiles      int64 `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
+	SnapshotEveryNs int64 `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
+	SnapshotKeep    int32 `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DataSettings) Reset() {
@@ -66,6 +74,55 @@ func (x *DataSettings) GetWriteback() bool {
 		return *x.Writeback
 	}
 	return false
+}
+
+func (x *DataSettings) GetCompress() bool {
+	if x != nil && x.Compress != nil {
+		return *x.Compress
+	}
+	return false
+}
+
+func (x *DataSettings) GetReplicas() int32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *DataSettings) GetTrashNs() int64 {
+	if x != nil {
+		return x.TrashNs
+	}
+	return 0
+}
+
+func (x *DataSettings) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *DataSettings) GetQuotaFiles() int64 {
+	if x != nil {
+		return x.QuotaFiles
+	}
+	return 0
+}
+
+func (x *DataSettings) GetSnapshotEveryNs() int64 {
+	if x != nil {
+		return x.SnapshotEveryNs
+	}
+	return 0
+}
+
+func (x *DataSettings) GetSnapshotKeep() int32 {
+	if x != nil {
+		return x.SnapshotKeep
+	}
+	return 0
 }
 
 type DataConfigureRequest struct {
@@ -541,11 +598,21 @@ var File_data_writeback_proto protoreflect.FileDescriptor
 
 const file_data_writeback_proto_rawDesc = "" +
 	"\n" +
-	"\x14data_writeback.proto\x12\x05dc.v1\x1a\trpc.proto\"?\n" +
+	"\x14data_writeback.proto\x12\x05dc.v1\x1a\trpc.proto\"\xb7\x02\n" +
 	"\fDataSettings\x12!\n" +
-	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01B\f\n" +
+	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
+	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
+	"\breplicas\x18\x03 \x01(\x11R\breplicas\x12\x19\n" +
+	"\btrash_ns\x18\x04 \x01(\x12R\atrashNs\x12\x1f\n" +
+	"\vquota_bytes\x18\x05 \x01(\x12R\n" +
+	"quotaBytes\x12\x1f\n" +
+	"\vquota_files\x18\x06 \x01(\x12R\n" +
+	"quotaFiles\x12*\n" +
+	"\x11snapshot_every_ns\x18\a \x01(\x12R\x0fsnapshotEveryNs\x12#\n" +
+	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeepB\f\n" +
 	"\n" +
-	"_writeback\"\x92\x01\n" +
+	"_writebackB\v\n" +
+	"\t_compress\"\x92\x01\n" +
 	"\x14DataConfigureRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12/\n" +

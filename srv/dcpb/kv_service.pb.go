@@ -1110,6 +1110,7 @@ type KVPutRequest struct {
 	Mode          uint32                 `protobuf:"varint,10,opt,name=mode,proto3" json:"mode,omitempty"`
 	IfRevision    uint64                 `protobuf:"varint,11,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,12,opt,name=replacement,proto3" json:"replacement,omitempty"` // not 0: the put is a step of this replacement, and readers wait for its end
+	Undo          bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                // see command.KVPut
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1226,6 +1227,13 @@ func (x *KVPutRequest) GetReplacement() uint64 {
 		return x.Replacement
 	}
 	return 0
+}
+
+func (x *KVPutRequest) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
 }
 
 type KVChangeReply struct {
@@ -2734,6 +2742,7 @@ type KVStatReply struct {
 	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"`                    // at the home
 	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`                               // all nodes run 0.9.0 or later
 	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
+	Safeguards    *command.Safeguards    `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2857,6 +2866,13 @@ func (x *KVStatReply) GetDirLeaseNs() int64 {
 		return x.DirLeaseNs
 	}
 	return 0
+}
+
+func (x *KVStatReply) GetSafeguards() *command.Safeguards {
+	if x != nil {
+		return x.Safeguards
+	}
+	return nil
 }
 
 type KVRangeInfo struct {
@@ -3107,7 +3123,7 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3199,7 +3215,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\n" +
 	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"3\n" +
 	"\vKVListReply\x12$\n" +
-	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\xce\x02\n" +
+	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\xe2\x02\n" +
 	"\fKVPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3216,7 +3232,8 @@ const file_kv_service_proto_rawDesc = "" +
 	" \x01(\rR\x04mode\x12\x1f\n" +
 	"\vif_revision\x18\v \x01(\x04R\n" +
 	"ifRevision\x12 \n" +
-	"\vreplacement\x18\f \x01(\x06R\vreplacement\"O\n" +
+	"\vreplacement\x18\f \x01(\x06R\vreplacement\x12\x12\n" +
+	"\x04undo\x18F \x01(\bR\x04undo\"O\n" +
 	"\rKVChangeReply\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\"\n" +
 	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\x93\x01\n" +
@@ -3351,7 +3368,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
 	"\x06member\x18\x03 \x01(\bR\x06member\x12\x1b\n" +
-	"\tdir_lease\x182 \x01(\bR\bdirLease\"\x9d\x03\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xd8\x03\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -3368,7 +3385,10 @@ const file_kv_service_proto_rawDesc = "" +
 	"\amembers\x18\v \x03(\x04R\amembers\x12\x14\n" +
 	"\x05pairs\x18\f \x01(\bR\x05pairs\x12 \n" +
 	"\fdir_lease_ns\x182 \x01(\x03R\n" +
-	"dirLeaseNsB\r\n" +
+	"dirLeaseNs\x129\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
+	"safeguardsB\r\n" +
 	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -3482,7 +3502,8 @@ var file_kv_service_proto_goTypes = []any{
 	(*command.KVSetTable)(nil),  // 44: dc.command.v1.KVSetTable
 	(*command.KVCommand)(nil),   // 45: dc.command.v1.KVCommand
 	(*command.KVTxn)(nil),       // 46: dc.command.v1.KVTxn
-	(*command.KVResult)(nil),    // 47: dc.command.v1.KVResult
+	(*command.Safeguards)(nil),  // 47: dc.command.v1.Safeguards
+	(*command.KVResult)(nil),    // 48: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
 	39, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
@@ -3542,65 +3563,66 @@ var file_kv_service_proto_depIdxs = []int32{
 	39, // 54: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
 	36, // 55: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
 	44, // 56: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	39, // 57: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	39, // 58: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 59: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 60: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 61: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 62: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 63: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 64: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 65: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 66: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 67: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	28, // 68: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	29, // 69: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	34, // 70: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	37, // 71: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	37, // 72: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	31, // 73: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	32, // 74: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	38, // 75: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 76: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 77: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 78: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 79: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 80: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 81: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 82: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 83: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 84: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 85: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 86: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 87: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 88: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 89: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 90: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 91: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	26, // 92: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	47, // 93: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	16, // 94: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	30, // 95: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	35, // 96: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 97: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 98: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 99: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	33, // 100: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 101: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 102: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 103: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	47, // 104: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 105: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 106: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 107: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 108: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	47, // 109: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 110: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	85, // [85:111] is the sub-list for method output_type
-	59, // [59:85] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	47, // 57: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	39, // 58: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	39, // 59: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 60: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 61: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 62: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 63: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 64: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 65: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 66: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 67: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 68: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28, // 69: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	29, // 70: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	34, // 71: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	37, // 72: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	37, // 73: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	31, // 74: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	32, // 75: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	38, // 76: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 77: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 78: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 79: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 80: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 81: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 82: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 83: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 84: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 85: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 86: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 87: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 88: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 89: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 90: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 91: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 92: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	26, // 93: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	48, // 94: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	16, // 95: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	30, // 96: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	35, // 97: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 98: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 99: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 100: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	33, // 101: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 102: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 103: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 104: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	48, // 105: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 106: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 107: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 108: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 109: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	48, // 110: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 111: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	86, // [86:112] is the sub-list for method output_type
+	60, // [60:86] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }

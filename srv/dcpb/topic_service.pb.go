@@ -425,6 +425,7 @@ type TopicStatReply struct {
 	DirLeaseNs    int64                       `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	Group         *command.TopicGroupSettings `protobuf:"bytes,51,opt,name=group,proto3" json:"group,omitempty"`                                // if the request names one
 	ShortLease    bool                        `protobuf:"varint,52,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`   // granted
+	UsedBytes     uint64                      `protobuf:"varint,70,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`      // what this group counts towards the topic's quota, if it has one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -492,6 +493,13 @@ func (x *TopicStatReply) GetShortLease() bool {
 		return x.ShortLease
 	}
 	return false
+}
+
+func (x *TopicStatReply) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
 }
 
 type TopicPartition struct {
@@ -1810,7 +1818,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"\tdir_lease\x182 \x01(\bR\bdirLease\x12\x14\n" +
 	"\x05group\x183 \x01(\tR\x05group\x12\x1f\n" +
 	"\vshort_lease\x184 \x01(\bR\n" +
-	"shortLease\"\xf4\x01\n" +
+	"shortLease\"\x93\x02\n" +
 	"\x0eTopicStatReply\x12/\n" +
 	"\x05state\x18\x01 \x01(\v2\x19.dc.command.v1.TopicStateR\x05state\x125\n" +
 	"\n" +
@@ -1820,7 +1828,9 @@ const file_topic_service_proto_rawDesc = "" +
 	"dirLeaseNs\x127\n" +
 	"\x05group\x183 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\x05group\x12\x1f\n" +
 	"\vshort_lease\x184 \x01(\bR\n" +
-	"shortLease\"\xc2\x02\n" +
+	"shortLease\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18F \x01(\x04R\tusedBytes\"\xc2\x02\n" +
 	"\x0eTopicPartition\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
 	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +

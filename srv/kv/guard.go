@@ -185,6 +185,9 @@ func (s *Service) checkConfigure(ctx context.Context, c *guard.Call, r *dcpb.KVC
 	if err != nil {
 		return err
 	}
+	if r.Settings.GetSafeguards().OnlyQuota() && s.cfg.Auth.Administers(c.Who, rowname.Path(t.name, "")) {
+		return nil
+	}
 	return t.owner()
 }
 

@@ -48,6 +48,9 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	switch c, id := r.Command, rpc.RequestID(r.Header); {
 	case c.GetJoin() != nil:
 		return &command.KVResult{}, s.join(ctx, rep, c.GetJoin())
+	case c.GetEndTrash() != nil:
+		_, err := s.changeTable(ctx, op, r.Header, c.GetEndTrash().Id, c.GetEndTrash())
+		return &command.KVResult{}, err
 	case c.GetTell().GetSettings() != nil:
 		return s.propose(ctx, rep, id, c.GetTell())
 	case c.GetLand().GetIntent().GetRename() != nil:

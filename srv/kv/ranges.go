@@ -122,6 +122,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 		t, rev := kv.Totals(rd, r.Table)
 		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs
 		reply.Hashed, reply.Members, reply.Ranges = t.Hashed, t.Members, rangeInfos(g, open, last)
+		reply.Safeguards = t.Safeguards
 		if s.cfg.History() == nil {
 			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
 		}
@@ -176,6 +177,9 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 		return nil, err
 	}
 	c := cmp.Or(r.Settings, &command.KVSetTable{})
+	if c.Safeguards != nil {
+		return s.setSafeguards(ctx, r.Header, c.Table, c.Safeguards)
+	}
 	return s.changeTable(ctx, "kv.ctl", r.Header, c.Table, c)
 }
 
@@ -194,5 +198,5 @@ func (s *Service) changeTable(ctx context.Context, name string, h *dcpb.Header, 
 	if err != nil {
 		return nil, err
 	}
-	return reply, s.tell(ctx, home, table, 0)
+	return reply, s.announce(ctx, home, table)
 }

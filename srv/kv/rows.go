@@ -194,7 +194,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 	c := &command.KVPut{
 		Table: r.Table, Key: r.Key, How: command.KVHow(r.How), Data: r.Data, Offset: r.Offset, Exclusive: r.Exclusive,
 		MustExist: r.MustExist, IfCreated: r.IfCreated, Owner: owner(rpc.Principal(r.Header), r.Mode),
-		IfRevision: r.IfRevision,
+		IfRevision: r.IfRevision, Undo: r.Undo && r.IfRevision != 0,
 	}
 	if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 		return nil, err

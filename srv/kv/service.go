@@ -179,8 +179,10 @@ func keysOf(op proto.Message) (table uint64, keys [][]byte) {
 func frees(op proto.Message) bool {
 	switch op := op.(type) {
 	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold,
-		*command.KVLand, *command.KVSettle, *command.KVHolders:
+		*command.KVLand, *command.KVSettle, *command.KVHolders, *command.EndTrash:
 		return true
+	case *command.KVSetTable:
+		return op.Safeguards != nil
 	case *command.KVMoveStep:
 		return len(op.Records) == 0
 	}
@@ -209,9 +211,13 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	}
 	c := kv.Command(s.version(op), op)
 	c.Origins = s.cfg.Format012.Check() == nil
+	var err error
+	if c.ElsewhereBytes, err = s.elsewhereBytes(ctx, r, op); err != nil {
+		return nil, err
+	}
 	var out []byte
 	changed := changedBy(op)
-	err := s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
+	err = s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
 		dirDone, err := s.awaitDirLeases(ctx, r.Group(), op)
 		if err != nil {
 			return err

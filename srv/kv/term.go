@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/sharedquota"
 	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -34,6 +35,8 @@ type term struct {
 	expiries, intents            *chore // of the whole group: table 0
 	prunes                       *chore // the same
 	leases                       rowLeases
+	reports                      *chore // of tables in the trash
+	quotas                       sharedquota.Meter
 	mover                        mover
 	traffic                      traffic
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
@@ -124,13 +127,15 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), nil)
 	census := newChore("look for work", t.census)
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
+	t.reports = newChore("report a table in the trash", t.report)
 	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
 	for _, c := range []*chore{census, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
-	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes} {
+	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
+	for _, c := range chores {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	t.runMoves(ctx)
@@ -154,6 +159,8 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		switch ev := ev.(type) {
 		case kv.Dropped:
 			t.sweeps.add(ev.Table, 0)
+		case kv.Trashed:
+			t.reports.add(ev.Table, 0)
 		case kv.Abandoned:
 			t.purges.add(ev.Table, 0)
 		case kv.Untold:
@@ -183,6 +190,8 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 			case table.Dropped && !table.Swept:
 				t.sweeps.add(id, 0)
 			case table.Dropped:
+			case table.Safeguards.InTrash():
+				t.reports.add(id, 0)
 			case table.Edition > 0:
 				t.purges.add(id, 0)
 				fallthrough

@@ -45,6 +45,8 @@ func changedBy(op proto.Message) (w writeSet) {
 		return changedBy(c.Rename)
 	case *command.KVLand:
 		return changedBy(c.Intent.Rename)
+	case *command.EndTrash:
+		w.keys = []shortlease.Key{{Table: c.Id}}
 	case *command.KVExpire:
 		w.keys = []shortlease.Key{{Expires: true}}
 	case *command.KVLoad, *command.KVDrop, *command.KVTell: // to go through its keys would slow every bulk load

@@ -48,6 +48,10 @@ func (s *Service) Guard(policy Policy) guard.Table {
 		dcpb.Meta_SetPerm_FullMethodName:          {Class: guard.User, Check: guard.For(d.setPerm)},
 		dcpb.Meta_MarkDropping_FullMethodName:     {Class: guard.User, Check: guard.For(d.drop)},
 		dcpb.Meta_RemoveDescriptor_FullMethodName: {Class: guard.User, Check: guard.For(d.drop)},
+
+		dcpb.Dropped_Enter_FullMethodName: {Class: guard.Members},
+		dcpb.Dropped_List_FullMethodName:  {Class: guard.User},
+		dcpb.Dropped_Leave_FullMethodName: {Class: guard.User, Check: guard.For(d.leaveTrash)},
 	}
 }
 

@@ -46,6 +46,10 @@ type Config struct {
 	// Authorize judges the changes of nodes, which users ask for through /dc/nodes. Default: dc.Authorize.
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
 
+	// EndTrash has the home of a table or topic restore or delete it, as its descriptor says. Without it the trash is
+	// never emptied.
+	EndTrash func(context.Context, *command.MetaDescriptor) error
+
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
 	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs
@@ -65,8 +69,9 @@ const (
 // Service serves the meta group on the nodes that hold it.
 type Service struct {
 	dcpb.UnimplementedMetaServer
-	cfg Config
-	hub *hub
+	cfg          Config
+	hub          *hub
+	trashChanged chan struct{} // holds one token
 
 	mu   sync.Mutex
 	term *term // while this node leads
@@ -91,7 +96,7 @@ func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{cfg: cfg, hub: newHub()}
+	return &Service{cfg: cfg, hub: newHub(), trashChanged: make(chan struct{}, 1)}
 }
 
 // Kind says how a node runs the meta group.
@@ -101,9 +106,13 @@ func (s *Service) Kind() replica.Kind {
 		Machine: meta.New,
 		Lead:    s.lead,
 		Opened:  func(replica.Replica) { s.hub.restart() },
-		Applied: func(_ dc.GroupID, _ dc.Index, events []any) { s.hub.publish(events) },
+		Applied: func(_ dc.GroupID, _ dc.Index, events []any) {
+			s.hub.publish(events)
+			s.noteTrash(events)
+		},
 		Register: func(r grpc.ServiceRegistrar) {
 			dcpb.RegisterMetaServer(r, s)
+			dcpb.RegisterDroppedServer(r, trashServer{s: s})
 			dcpb.RegisterAuthorityServer(r, authorityServer{s: s})
 		},
 	}

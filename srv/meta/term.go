@@ -105,6 +105,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 			s.term = nil
 		}
 	}()
+	var emptying sync.WaitGroup
+	defer emptying.Wait()
+	emptying.Go(func() { s.emptyTrash(ctx, t) })
 	tick := time.NewTicker(controlEvery)
 	defer tick.Stop()
 	for {

@@ -183,9 +183,7 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 	}
 	wanted, short := min(len(health.Stores), file.Replicas), uint64(0)
 	for _, c := range health.Copies {
-		if int(c.Copies) < wanted {
-			short += c.Blocks
-		}
+		short += c.Few(uint64(wanted))
 	}
 	const action = "bring back the nodes that are down, or add a node or free space; see `dcctl data status`"
 	after := settleTime
@@ -201,7 +199,7 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 	}
 	if short > 0 {
 		ob.raise(o, after, alert(Warning, "too-few-copies", group,
-			fmt.Sprintf("%d blocks of /dc/data have fewer than %d copies", short, wanted), action))
+			fmt.Sprintf("%d blocks of /dc/data have fewer copies than they should", short), action))
 	}
 }
 

@@ -48,7 +48,7 @@ func readTables(r storage.Reader, limit int) content {
 		if len(c.figures) > limit {
 			break
 		}
-		if !t.Dropped {
+		if !t.Dropped && !t.Safeguards.InTrash() {
 			c.add(tableRows, id, t.Rows)
 			c.add(tableBytes, id, t.Bytes)
 		}

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"runtime"
@@ -45,6 +46,8 @@ type Result struct {
 	StoppedJobs []string // in name order
 	LostSecrets []string // whose keys the backup does not have, in name order
 	Enforce     bool     // the cluster is in mode enforce
+
+	MissingBlocks int // see backup.Manifest
 }
 
 // Check tells why a backup cannot be restored by this program, which has the given version, at this time.
@@ -99,6 +102,8 @@ type restorer struct {
 	node   dc.NodeID
 	blocks *block.Store
 	result Result
+
+	missing map[file.BlockID]bool // while a slot moves, two groups have its blocks
 }
 
 // Run writes the content of a backup that has passed [Check] into t. It adds the bytes of rows and blocks to done as
@@ -107,7 +112,7 @@ type restorer struct {
 func Run(
 	ctx context.Context, b *backup.Backup, t Target, reserveBytes uint64, done *atomic.Int64,
 ) (_ Result, err error) {
-	r := &restorer{backup: b, target: t, done: done}
+	r := &restorer{backup: b, target: t, done: done, missing: map[file.BlockID]bool{}}
 	r.readClock()
 	if err := r.group(ctx, b.Groups[0]); err != nil {
 		return Result{}, err
@@ -203,15 +208,22 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 	case dc.KindTopic:
 		topic.Restore(e, floor)
 	case dc.KindData:
-		data.Restore(e, r.node, func(id file.BlockID, sizeBytes int) error {
-			if size, ok := r.blocks.Size(id); !ok || size != sizeBytes {
-				return dc.Errorf(dc.Corrupt, "", "", "a file needs block %s, which the backup does not have", id)
-			}
-			return ctx.Err()
-		})
+		data.Restore(e, r.node, func(l file.Location) error { return cmp.Or(r.checkBlock(l), ctx.Err()) })
 	default:
 		e.Fail(dc.Errorf(dc.Unsupported, "", "", "this version of dcd cannot restore groups of kind %q", kind))
 	}
+}
+
+// checkBlock accepts the lack of as many optional blocks as the backup has reported.
+func (r *restorer) checkBlock(l file.Location) error {
+	if size, ok := r.blocks.Size(l.Block); ok && size == l.Bytes {
+		return nil
+	}
+	r.missing[l.Block] = true
+	if r.result.MissingBlocks = len(r.missing); !l.Layout.Reduced() || int64(len(r.missing)) > r.backup.MissingBlocks {
+		return dc.Errorf(dc.Corrupt, "", "", "a file needs block %s, which the backup does not have", l.Block)
+	}
+	return nil
 }
 
 // found makes meta that of a new cluster. Its node gets the next id, since the ids of the old nodes remain in the

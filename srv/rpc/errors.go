@@ -18,7 +18,7 @@ var codeOf = map[dc.Kind]codes.Code{
 	dc.Denied: codes.PermissionDenied, dc.NotOwner: codes.PermissionDenied, dc.NoSpace: codes.ResourceExhausted,
 	dc.TooLarge: codes.InvalidArgument, dc.NameTooLong: codes.InvalidArgument, dc.Unavailable: codes.Unavailable,
 	dc.NotLeader: codes.FailedPrecondition, dc.Interrupted: codes.Canceled, dc.Unsupported: codes.Unimplemented, dc.Corrupt: codes.DataLoss,
-	dc.Conflict: codes.Aborted,
+	dc.Conflict: codes.Aborted, dc.OverQuota: codes.ResourceExhausted,
 }
 
 // ToStatus turns any error into a gRPC status error that [FromStatus] turns back into an equal *dc.Error. Nil stays nil.

@@ -174,6 +174,11 @@ func (s *Service) checkChange(ctx context.Context, c *guard.Call, r *dcpb.TopicC
 			return dc.Errorf(dc.Denied, "", a.name, "only a daemon sends consumer groups with the settings")
 		}
 		return cmp.Or(a.own(), a.checkGroups(op.Set.GetSettings().GetGroups()...))
+	case *command.TopicCommand_Safeguards:
+		if op.Safeguards.OnlyQuota() && s.cfg.Auth.Administers(c.Who, "topics/"+a.name) {
+			return nil
+		}
+		return a.own()
 	case *command.TopicCommand_Drop:
 		return a.own()
 	case *command.TopicCommand_PutGroup:

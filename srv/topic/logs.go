@@ -34,6 +34,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.TopicStatRequest) (*dcpb.Top
 			return err
 		}
 		out.State, out.ShortLease = st, t.leaseEnds(r, asked)
+		if st.Settings.Safeguards.GetQuotaBytes() > 0 {
+			out.UsedBytes = topic.UsedBytes(rd, r.Topic, st, t.replica.Group())
+		}
 		for _, n := range topic.Local(st.Settings, dc.GroupID(r.Header.Group)) {
 			p := topic.ReadPartition(rd, r.Topic, n)
 			out.Partitions = append(out.Partitions, &dcpb.TopicPartition{

@@ -30,7 +30,7 @@ func (t *term) tend(ctx context.Context) (time.Duration, error) {
 			continue
 		}
 		if err != nil && ctx.Err() == nil {
-			t.log.Warn("cannot remove messages that are past their retention", "topic", id, "err", err)
+			t.log.Warn("cannot apply a topic's retention, or list it in the trash", "topic", id, "err", err)
 			again = reportEvery
 		}
 		t.mu.Lock()
@@ -85,6 +85,9 @@ func (t *term) tendTopic(ctx context.Context, id uint64) (time.Duration, error) 
 		p.set = st.Settings
 		return nil
 	}))
+	if errors.Is(err, dc.NotFound) {
+		return never, t.reportTrashed(ctx, id)
+	}
 	again := never
 	if err != nil || !topic.Tended(p.set) {
 		return again, err

@@ -133,9 +133,18 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	if err != nil {
 		return nil, err
 	}
-	switch op := r.Command.GetOp().(type) {
+	c := &command.TopicCommand{Topic: r.Command.GetTopic(), Op: r.Command.GetOp()}
+	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
-		err = t.checkRoom(op.Publish.Parts)
+		if err = t.checkRoom(op.Publish.Parts); err == nil {
+			c.Quotas, err = t.sharedQuotas(ctx, r.Command)
+		}
+	case *command.TopicCommand_Safeguards:
+		c.Op, err = s.safeguardsBy(ctx, rpc.Principal(r.Header), c.Topic, op.Safeguards)
+	case *command.TopicCommand_EndTrash:
+		if !rpc.Principal(r.Header).Daemon() {
+			err = dc.Errorf(dc.Denied, "", "", "only daemons may take a topic out of the trash")
+		}
 	case *command.TopicCommand_PutGroup:
 		err = checkGroupName(op.PutGroup.Name)
 	case *command.TopicCommand_Set, *command.TopicCommand_Drop, *command.TopicCommand_DropGroup, *command.TopicCommand_Seek:
@@ -148,7 +157,11 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	if r.Command.GetPublish() == nil {
 		ctx = replica.Freeing(ctx) // only messages are refused when the disk has reached its reserve
 	}
-	return t.propose(ctx, rpc.RequestID(r.Header), r.Command)
+	result, err := t.propose(ctx, rpc.RequestID(r.Header), c)
+	if err == nil && c.GetDrop() != nil {
+		err = t.reportTrashed(ctx, c.Topic)
+	}
+	return result, err
 }
 
 func checkGroupName(name string) error {

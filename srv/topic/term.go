@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/sharedquota"
 	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -34,6 +35,7 @@ type term struct {
 	streams atomic.Int64
 	dirs    *shortlease.Dirs
 	ends    shortlease.Table // of partitions, by topic
+	quotas  sharedquota.Meter
 
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
@@ -207,7 +209,9 @@ func (t *term) await(ctx context.Context, b bell, sign <-chan time.Time) (rung b
 
 // propose replicates the topic and operation of c.
 func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCommand) (*command.TopicResult, error) {
-	body, err := proto.Marshal(&command.TopicCommand{Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op})
+	body, err := proto.Marshal(&command.TopicCommand{
+		Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op, Quotas: c.Quotas,
+	})
 	if err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", "", "encode: %w", err)
 	}

@@ -29,7 +29,7 @@ func (s *Store) Verify(id file.BlockID) error {
 
 // Replace stores data under id as [Store.Put] does, in the place of a record that is there already, if one is: that one is damaged.
 func (s *Store) Replace(id file.BlockID, ino file.Ino, data []byte) error {
-	return s.put("block.replace", id, ino, data, file.Sum(0, data), true)
+	return s.PutBlock(file.BlockPut{Block: id, Ino: ino, Data: data, Replace: true})
 }
 
 // exchange puts a new record into the index where an old one is.

@@ -154,19 +154,26 @@ func (s *Store) Put(id file.BlockID, ino file.Ino, data []byte) error {
 
 // PutOwn is [Store.Put] for a caller that has just made the sums of data itself.
 func (s *Store) PutOwn(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
-	return s.put("block.put", id, ino, data, sums, false)
+	return s.PutBlock(file.BlockPut{Block: id, Ino: ino, Data: data, Sums: sums})
 }
 
 // PutSummed is [Store.Put] of data that has come a way: sums are its writer's. dc.Corrupt if they do not match.
 func (s *Store) PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
-	if !sums.Match(0, data) {
-		return dc.Errorf(dc.Corrupt, "block.put", id.String(), "node %s received other bytes than were sent",
-			s.cfg.Node)
-	}
-	return s.PutOwn(id, ino, data, sums)
+	return s.PutBlock(file.BlockPut{Block: id, Ino: ino, Data: data, Sums: sums, Verify: true})
 }
 
-func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums file.Sums, replace bool) error {
+// PutBlock is [Store.Put] with options.
+func (s *Store) PutBlock(b file.BlockPut) error {
+	op, id, ino, data, sums, replace := "block.put", b.Block, b.Ino, b.Data, b.Sums, b.Replace
+	if replace {
+		op = "block.replace"
+	}
+	if b.Verify && !sums.Match(0, data) {
+		return dc.Errorf(dc.Corrupt, op, id.String(), "node %s received other bytes than were sent", s.cfg.Node)
+	}
+	if len(sums) == 0 {
+		sums = file.Sum(0, data)
+	}
 	if len(data) == 0 || len(data) > maxBlock {
 		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
 			len(data), maxBlock)
@@ -174,7 +181,7 @@ func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums 
 	h := header{
 		magic: magicLive, salt: s.salt, shape: shape{bytes: uint32(len(data))}, id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(), sums: sums,
 	}
-	if h.room() > align && s.cfg.Compress() && promising(data) {
+	if h.room() > align && !b.Uncompressed && s.cfg.Compress() && promising(data) {
 		buf := Borrow(compressRoom(len(data)))
 		defer GiveBack(buf)
 		if small, table := compress(data, *buf); table != nil && s.markCompressed() {

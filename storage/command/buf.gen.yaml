@@ -3,7 +3,11 @@ version: v2
 inputs:
   - directory: storage/command
     paths:
-      [storage/command/common.proto, storage/command/data.proto, storage/command/kv.proto, storage/command/lock.proto]
+      - storage/command/common.proto
+      - storage/command/data.proto
+      - storage/command/data_catalog.proto
+      - storage/command/kv.proto
+      - storage/command/lock.proto
   - directory: consensus/transport
     paths: [consensus/transport/raft.proto]
 plugins:

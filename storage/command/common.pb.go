@@ -90,6 +90,205 @@ func (x *Refusal) GetWhy() []byte {
 	return nil
 }
 
+// Safeguards are the quota and the trash of a table or topic. Each of its groups has a copy. Format 0.12.
+type Safeguards struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	QuotaBytes    uint64                 `protobuf:"varint,1,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"` // 0: none
+	QuotaByAdmin  bool                   `protobuf:"varint,2,opt,name=quota_by_admin,json=quotaByAdmin,proto3" json:"quota_by_admin,omitempty"`
+	TrashMs       int64                  `protobuf:"varint,3,opt,name=trash_ms,json=trashMs,proto3" json:"trash_ms,omitempty"`       // how long it is kept after a drop; 0: not at all
+	Drops         uint64                 `protobuf:"varint,4,opt,name=drops,proto3" json:"drops,omitempty"`                          // how often it has gone to the trash
+	TrashedMs     int64                  `protobuf:"varint,5,opt,name=trashed_ms,json=trashedMs,proto3" json:"trashed_ms,omitempty"` // since when it is there; 0: it is not
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Safeguards) Reset() {
+	*x = Safeguards{}
+	mi := &file_common_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Safeguards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Safeguards) ProtoMessage() {}
+
+func (x *Safeguards) ProtoReflect() protoreflect.Message {
+	mi := &file_common_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Safeguards.ProtoReflect.Descriptor instead.
+func (*Safeguards) Descriptor() ([]byte, []int) {
+	return file_common_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Safeguards) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Safeguards) GetQuotaByAdmin() bool {
+	if x != nil {
+		return x.QuotaByAdmin
+	}
+	return false
+}
+
+func (x *Safeguards) GetTrashMs() int64 {
+	if x != nil {
+		return x.TrashMs
+	}
+	return 0
+}
+
+func (x *Safeguards) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *Safeguards) GetTrashedMs() int64 {
+	if x != nil {
+		return x.TrashedMs
+	}
+	return 0
+}
+
+// SetSafeguards changes the settings that are present.
+type SetSafeguards struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	QuotaBytes    *uint64                `protobuf:"varint,1,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`
+	TrashMs       *int64                 `protobuf:"varint,2,opt,name=trash_ms,json=trashMs,proto3,oneof" json:"trash_ms,omitempty"`
+	ByAdmin       bool                   `protobuf:"varint,3,opt,name=by_admin,json=byAdmin,proto3" json:"by_admin,omitempty"` // set by the leader
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetSafeguards) Reset() {
+	*x = SetSafeguards{}
+	mi := &file_common_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetSafeguards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetSafeguards) ProtoMessage() {}
+
+func (x *SetSafeguards) ProtoReflect() protoreflect.Message {
+	mi := &file_common_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetSafeguards.ProtoReflect.Descriptor instead.
+func (*SetSafeguards) Descriptor() ([]byte, []int) {
+	return file_common_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SetSafeguards) GetQuotaBytes() uint64 {
+	if x != nil && x.QuotaBytes != nil {
+		return *x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *SetSafeguards) GetTrashMs() int64 {
+	if x != nil && x.TrashMs != nil {
+		return *x.TrashMs
+	}
+	return 0
+}
+
+func (x *SetSafeguards) GetByAdmin() bool {
+	if x != nil {
+		return x.ByAdmin
+	}
+	return false
+}
+
+// EndTrash tells the home of a table or topic in the trash what meta has decided.
+type EndTrash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Drops         uint64                 `protobuf:"varint,2,opt,name=drops,proto3" json:"drops,omitempty"`     // names the stay in the trash
+	Restore       bool                   `protobuf:"varint,3,opt,name=restore,proto3" json:"restore,omitempty"` // otherwise it is deleted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndTrash) Reset() {
+	*x = EndTrash{}
+	mi := &file_common_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndTrash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndTrash) ProtoMessage() {}
+
+func (x *EndTrash) ProtoReflect() protoreflect.Message {
+	mi := &file_common_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndTrash.ProtoReflect.Descriptor instead.
+func (*EndTrash) Descriptor() ([]byte, []int) {
+	return file_common_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *EndTrash) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *EndTrash) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *EndTrash) GetRestore() bool {
+	if x != nil {
+		return x.Restore
+	}
+	return false
+}
+
 var File_common_proto protoreflect.FileDescriptor
 
 const file_common_proto_rawDesc = "" +
@@ -99,7 +298,27 @@ const file_common_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x0e\n" +
 	"\x02op\x18\x02 \x01(\fR\x02op\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\fR\x03whyB\x1bZ\x19missingos/storage/commandb\x06proto3"
+	"\x03why\x18\x04 \x01(\fR\x03why\"\xa3\x01\n" +
+	"\n" +
+	"Safeguards\x12\x1f\n" +
+	"\vquota_bytes\x18\x01 \x01(\x04R\n" +
+	"quotaBytes\x12$\n" +
+	"\x0equota_by_admin\x18\x02 \x01(\bR\fquotaByAdmin\x12\x19\n" +
+	"\btrash_ms\x18\x03 \x01(\x03R\atrashMs\x12\x14\n" +
+	"\x05drops\x18\x04 \x01(\x04R\x05drops\x12\x1d\n" +
+	"\n" +
+	"trashed_ms\x18\x05 \x01(\x03R\ttrashedMs\"\x8d\x01\n" +
+	"\rSetSafeguards\x12$\n" +
+	"\vquota_bytes\x18\x01 \x01(\x04H\x00R\n" +
+	"quotaBytes\x88\x01\x01\x12\x1e\n" +
+	"\btrash_ms\x18\x02 \x01(\x03H\x01R\atrashMs\x88\x01\x01\x12\x19\n" +
+	"\bby_admin\x18\x03 \x01(\bR\abyAdminB\x0e\n" +
+	"\f_quota_bytesB\v\n" +
+	"\t_trash_ms\"J\n" +
+	"\bEndTrash\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05drops\x18\x02 \x01(\x04R\x05drops\x12\x18\n" +
+	"\arestore\x18\x03 \x01(\bR\arestoreB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
 	file_common_proto_rawDescOnce sync.Once
@@ -113,9 +332,12 @@ func file_common_proto_rawDescGZIP() []byte {
 	return file_common_proto_rawDescData
 }
 
-var file_common_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_common_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_common_proto_goTypes = []any{
-	(*Refusal)(nil), // 0: dc.command.v1.Refusal
+	(*Refusal)(nil),       // 0: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 1: dc.command.v1.Safeguards
+	(*SetSafeguards)(nil), // 2: dc.command.v1.SetSafeguards
+	(*EndTrash)(nil),      // 3: dc.command.v1.EndTrash
 }
 var file_common_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for method output_type
@@ -130,13 +352,14 @@ func file_common_proto_init() {
 	if File_common_proto != nil {
 		return
 	}
+	file_common_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_common_proto_rawDesc), len(file_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

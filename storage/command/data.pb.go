@@ -24,6 +24,64 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type DataCloneTree_Step int32
+
+const (
+	DataCloneTree_STEP_UNSPECIFIED DataCloneTree_Step = 0
+	DataCloneTree_STEP_BEGIN       DataCloneTree_Step = 1 // makes the staging directory, which is the result's inode
+	DataCloneTree_STEP_HOLD        DataCloneTree_Step = 2 // postpones its removal
+	DataCloneTree_STEP_COPY        DataCloneTree_Step = 3 // copies the first entries; with the result's more, the last of those must be continued
+	DataCloneTree_STEP_FINISH      DataCloneTree_Step = 4 // gives the copy its name
+	DataCloneTree_STEP_CANCEL      DataCloneTree_Step = 5
+)
+
+// Enum value maps for DataCloneTree_Step.
+var (
+	DataCloneTree_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_BEGIN",
+		2: "STEP_HOLD",
+		3: "STEP_COPY",
+		4: "STEP_FINISH",
+		5: "STEP_CANCEL",
+	}
+	DataCloneTree_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"STEP_BEGIN":       1,
+		"STEP_HOLD":        2,
+		"STEP_COPY":        3,
+		"STEP_FINISH":      4,
+		"STEP_CANCEL":      5,
+	}
+)
+
+func (x DataCloneTree_Step) Enum() *DataCloneTree_Step {
+	p := new(DataCloneTree_Step)
+	*p = x
+	return p
+}
+
+func (x DataCloneTree_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DataCloneTree_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_data_proto_enumTypes[0].Descriptor()
+}
+
+func (DataCloneTree_Step) Type() protoreflect.EnumType {
+	return &file_data_proto_enumTypes[0]
+}
+
+func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DataCloneTree_Step.Descriptor instead.
+func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{40, 0}
+}
+
 type DataLeave_Step int32
 
 const (
@@ -66,11 +124,11 @@ func (x DataLeave_Step) String() string {
 }
 
 func (DataLeave_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[0].Descriptor()
+	return file_data_proto_enumTypes[1].Descriptor()
 }
 
 func (DataLeave_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[0]
+	return &file_data_proto_enumTypes[1]
 }
 
 func (x DataLeave_Step) Number() protoreflect.EnumNumber {
@@ -79,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45, 0}
+	return file_data_proto_rawDescGZIP(), []int{55, 0}
 }
 
 type DataArrive_Step int32
@@ -118,11 +176,11 @@ func (x DataArrive_Step) String() string {
 }
 
 func (DataArrive_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_data_proto_enumTypes[1].Descriptor()
+	return file_data_proto_enumTypes[2].Descriptor()
 }
 
 func (DataArrive_Step) Type() protoreflect.EnumType {
-	return &file_data_proto_enumTypes[1]
+	return &file_data_proto_enumTypes[2]
 }
 
 func (x DataArrive_Step) Number() protoreflect.EnumNumber {
@@ -131,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46, 0}
+	return file_data_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type DataCommand struct {
@@ -146,6 +204,9 @@ type DataCommand struct {
 	// Version 5: what other groups have lent for this command, and the round of this group in which they were asked.
 	Loans []*DataLoan `protobuf:"bytes,5,rep,name=loans,proto3" json:"loans,omitempty"`
 	Round uint64      `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
+	// Version 8, of an unlink or a rename: where the name goes. In a batch, new directories are numbered from trash_seq.
+	Discard  *DataDiscard `protobuf:"bytes,63,opt,name=discard,proto3" json:"discard,omitempty"`
+	TrashSeq uint64       `protobuf:"varint,64,opt,name=trash_seq,json=trashSeq,proto3" json:"trash_seq,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*DataCommand_Make
@@ -174,7 +235,14 @@ type DataCommand struct {
 	//	*DataCommand_Arrive
 	//	*DataCommand_Planner
 	//	*DataCommand_Compact
+	//	*DataCommand_Expire
+	//	*DataCommand_Relayout
 	//	*DataCommand_Configure
+	//	*DataCommand_CatalogStep
+	//	*DataCommand_SnapshotList
+	//	*DataCommand_Pin
+	//	*DataCommand_DropVersions
+	//	*DataCommand_CloneTree
 	//	*DataCommand_Delegate
 	//	*DataCommand_Batch
 	//	*DataCommand_Undelegate
@@ -251,6 +319,20 @@ func (x *DataCommand) GetLoans() []*DataLoan {
 func (x *DataCommand) GetRound() uint64 {
 	if x != nil {
 		return x.Round
+	}
+	return 0
+}
+
+func (x *DataCommand) GetDiscard() *DataDiscard {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
+func (x *DataCommand) GetTrashSeq() uint64 {
+	if x != nil {
+		return x.TrashSeq
 	}
 	return 0
 }
@@ -496,10 +578,73 @@ func (x *DataCommand) GetCompact() *DataCompact {
 	return nil
 }
 
+func (x *DataCommand) GetExpire() *DataExpire {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Expire); ok {
+			return x.Expire
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetRelayout() *DataRelayout {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Relayout); ok {
+			return x.Relayout
+		}
+	}
+	return nil
+}
+
 func (x *DataCommand) GetConfigure() *DataConfigure {
 	if x != nil {
 		if x, ok := x.Op.(*DataCommand_Configure); ok {
 			return x.Configure
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetCatalogStep() *DataCatalogStep {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_CatalogStep); ok {
+			return x.CatalogStep
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetSnapshotList() *DataSnapshotList {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_SnapshotList); ok {
+			return x.SnapshotList
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetPin() *DataPin {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Pin); ok {
+			return x.Pin
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetDropVersions() *DataDropVersions {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_DropVersions); ok {
+			return x.DropVersions
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetCloneTree() *DataCloneTree {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_CloneTree); ok {
+			return x.CloneTree
 		}
 	}
 	return nil
@@ -641,9 +786,37 @@ type DataCommand_Compact struct {
 	Compact *DataCompact `protobuf:"bytes,90,opt,name=compact,proto3,oneof"` // version 7
 }
 
-type DataCommand_Configure struct {
+type DataCommand_Expire struct {
 	// Version 8 from here, which is format 0.12.
+	Expire *DataExpire `protobuf:"bytes,62,opt,name=expire,proto3,oneof"`
+}
+
+type DataCommand_Relayout struct {
+	Relayout *DataRelayout `protobuf:"bytes,41,opt,name=relayout,proto3,oneof"`
+}
+
+type DataCommand_Configure struct {
 	Configure *DataConfigure `protobuf:"bytes,100,opt,name=configure,proto3,oneof"`
+}
+
+type DataCommand_CatalogStep struct {
+	CatalogStep *DataCatalogStep `protobuf:"bytes,45,opt,name=catalog_step,json=catalogStep,proto3,oneof"`
+}
+
+type DataCommand_SnapshotList struct {
+	SnapshotList *DataSnapshotList `protobuf:"bytes,46,opt,name=snapshot_list,json=snapshotList,proto3,oneof"`
+}
+
+type DataCommand_Pin struct {
+	Pin *DataPin `protobuf:"bytes,47,opt,name=pin,proto3,oneof"`
+}
+
+type DataCommand_DropVersions struct {
+	DropVersions *DataDropVersions `protobuf:"bytes,48,opt,name=drop_versions,json=dropVersions,proto3,oneof"`
+}
+
+type DataCommand_CloneTree struct {
+	CloneTree *DataCloneTree `protobuf:"bytes,55,opt,name=clone_tree,json=cloneTree,proto3,oneof"`
 }
 
 type DataCommand_Delegate struct {
@@ -710,7 +883,21 @@ func (*DataCommand_Planner) isDataCommand_Op() {}
 
 func (*DataCommand_Compact) isDataCommand_Op() {}
 
+func (*DataCommand_Expire) isDataCommand_Op() {}
+
+func (*DataCommand_Relayout) isDataCommand_Op() {}
+
 func (*DataCommand_Configure) isDataCommand_Op() {}
+
+func (*DataCommand_CatalogStep) isDataCommand_Op() {}
+
+func (*DataCommand_SnapshotList) isDataCommand_Op() {}
+
+func (*DataCommand_Pin) isDataCommand_Op() {}
+
+func (*DataCommand_DropVersions) isDataCommand_Op() {}
+
+func (*DataCommand_CloneTree) isDataCommand_Op() {}
 
 func (*DataCommand_Delegate) isDataCommand_Op() {}
 
@@ -720,10 +907,19 @@ func (*DataCommand_Undelegate) isDataCommand_Op() {}
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Writeback     *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Writeback *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
+	Compress  *bool                  `protobuf:"varint,2,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	// The numbers are those of file.Settings: 0 is not set, and -1 is file.None.
+	Replicas        int32  `protobuf:"zigzag32,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	TrashNs         int64  `protobuf:"zigzag64,4,opt,name=trash_ns,json=trashNs,proto3" json:"trash_ns,omitempty"`
+	QuotaBytes      int64  `protobuf:"zigzag64,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	QuotaFiles      int64  `protobuf:"zigzag64,6,opt,name=quota_files,json=quotaFiles,proto3" json:"quota_files,omitempty"`
+	SnapshotEveryNs int64  `protobuf:"zigzag64,7,opt,name=snapshot_every_ns,json=snapshotEveryNs,proto3" json:"snapshot_every_ns,omitempty"`
+	SnapshotKeep    int32  `protobuf:"zigzag32,8,opt,name=snapshot_keep,json=snapshotKeep,proto3" json:"snapshot_keep,omitempty"`
+	ReplicasUid     uint32 `protobuf:"varint,40,opt,name=replicas_uid,json=replicasUid,proto3" json:"replicas_uid,omitempty"` // who has set replicas
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DataSettings) Reset() {
@@ -761,6 +957,62 @@ func (x *DataSettings) GetWriteback() bool {
 		return *x.Writeback
 	}
 	return false
+}
+
+func (x *DataSettings) GetCompress() bool {
+	if x != nil && x.Compress != nil {
+		return *x.Compress
+	}
+	return false
+}
+
+func (x *DataSettings) GetReplicas() int32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *DataSettings) GetTrashNs() int64 {
+	if x != nil {
+		return x.TrashNs
+	}
+	return 0
+}
+
+func (x *DataSettings) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *DataSettings) GetQuotaFiles() int64 {
+	if x != nil {
+		return x.QuotaFiles
+	}
+	return 0
+}
+
+func (x *DataSettings) GetSnapshotEveryNs() int64 {
+	if x != nil {
+		return x.SnapshotEveryNs
+	}
+	return 0
+}
+
+func (x *DataSettings) GetSnapshotKeep() int32 {
+	if x != nil {
+		return x.SnapshotKeep
+	}
+	return 0
+}
+
+func (x *DataSettings) GetReplicasUid() uint32 {
+	if x != nil {
+		return x.ReplicasUid
+	}
+	return 0
 }
 
 // DataConfigure changes those settings of a directory that are set here.
@@ -816,6 +1068,243 @@ func (x *DataConfigure) GetSettings() *DataSettings {
 	return nil
 }
 
+// DataLayout is what the settings replicas and compress of the directories above an inode add up to.
+type DataLayout struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Replicas     uint32                 `protobuf:"varint,1,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Uncompressed bool                   `protobuf:"varint,2,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
+	// If user_replicas is not 0, the user uid has chosen that lower number for their own files.
+	UserReplicas  uint32 `protobuf:"varint,3,opt,name=user_replicas,json=userReplicas,proto3" json:"user_replicas,omitempty"`
+	Uid           uint32 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLayout) Reset() {
+	*x = DataLayout{}
+	mi := &file_data_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLayout) ProtoMessage() {}
+
+func (x *DataLayout) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLayout.ProtoReflect.Descriptor instead.
+func (*DataLayout) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DataLayout) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *DataLayout) GetUncompressed() bool {
+	if x != nil {
+		return x.Uncompressed
+	}
+	return false
+}
+
+func (x *DataLayout) GetUserReplicas() uint32 {
+	if x != nil {
+		return x.UserReplicas
+	}
+	return 0
+}
+
+func (x *DataLayout) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+// DataRelayout takes a step of passing an inode's layout on to its entries or extents.
+type DataRelayout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRelayout) Reset() {
+	*x = DataRelayout{}
+	mi := &file_data_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRelayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRelayout) ProtoMessage() {}
+
+func (x *DataRelayout) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRelayout.ProtoReflect.Descriptor instead.
+func (*DataRelayout) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DataRelayout) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+// DataRelayoutProgress is stored while such steps are left.
+type DataRelayoutProgress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`                                  // whose change has made them necessary
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`                               // the last entry that is done
+	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`                                  // the extents before this offset are done
+	OnlyQuotas    bool                   `protobuf:"varint,70,opt,name=only_quotas,json=onlyQuotas,proto3" json:"only_quotas,omitempty"` // the walk leaves layouts as they are
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRelayoutProgress) Reset() {
+	*x = DataRelayoutProgress{}
+	mi := &file_data_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRelayoutProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRelayoutProgress) ProtoMessage() {}
+
+func (x *DataRelayoutProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRelayoutProgress.ProtoReflect.Descriptor instead.
+func (*DataRelayoutProgress) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DataRelayoutProgress) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *DataRelayoutProgress) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *DataRelayoutProgress) GetOff() int64 {
+	if x != nil {
+		return x.Off
+	}
+	return 0
+}
+
+func (x *DataRelayoutProgress) GetOnlyQuotas() bool {
+	if x != nil {
+		return x.OnlyQuotas
+	}
+	return false
+}
+
+// DataLayoutRefs counts the extents in a block that have one layout.
+type DataLayoutRefs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Layout        uint32                 `protobuf:"varint,1,opt,name=layout,proto3" json:"layout,omitempty"`
+	Refs          int32                  `protobuf:"varint,2,opt,name=refs,proto3" json:"refs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLayoutRefs) Reset() {
+	*x = DataLayoutRefs{}
+	mi := &file_data_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLayoutRefs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLayoutRefs) ProtoMessage() {}
+
+func (x *DataLayoutRefs) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLayoutRefs.ProtoReflect.Descriptor instead.
+func (*DataLayoutRefs) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DataLayoutRefs) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
+}
+
+func (x *DataLayoutRefs) GetRefs() int32 {
+	if x != nil {
+		return x.Refs
+	}
+	return 0
+}
+
 // DataDelegation is a node's exclusive right to the inodes that name its id.
 type DataDelegation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -831,7 +1320,7 @@ type DataDelegation struct {
 
 func (x *DataDelegation) Reset() {
 	*x = DataDelegation{}
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +1332,7 @@ func (x *DataDelegation) String() string {
 func (*DataDelegation) ProtoMessage() {}
 
 func (x *DataDelegation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +1345,7 @@ func (x *DataDelegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegation.ProtoReflect.Descriptor instead.
 func (*DataDelegation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{3}
+	return file_data_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataDelegation) GetId() uint64 {
@@ -911,7 +1400,7 @@ type DataDelegations struct {
 
 func (x *DataDelegations) Reset() {
 	*x = DataDelegations{}
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1412,7 @@ func (x *DataDelegations) String() string {
 func (*DataDelegations) ProtoMessage() {}
 
 func (x *DataDelegations) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1425,7 @@ func (x *DataDelegations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegations.ProtoReflect.Descriptor instead.
 func (*DataDelegations) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{4}
+	return file_data_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataDelegations) GetAll() []*DataDelegation {
@@ -958,7 +1447,7 @@ type DataDelegate struct {
 
 func (x *DataDelegate) Reset() {
 	*x = DataDelegate{}
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1459,7 @@ func (x *DataDelegate) String() string {
 func (*DataDelegate) ProtoMessage() {}
 
 func (x *DataDelegate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1472,7 @@ func (x *DataDelegate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDelegate.ProtoReflect.Descriptor instead.
 func (*DataDelegate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{5}
+	return file_data_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataDelegate) GetTo() *DataDelegation {
@@ -1019,7 +1508,7 @@ type DataBatch struct {
 
 func (x *DataBatch) Reset() {
 	*x = DataBatch{}
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1520,7 @@ func (x *DataBatch) String() string {
 func (*DataBatch) ProtoMessage() {}
 
 func (x *DataBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1533,7 @@ func (x *DataBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBatch.ProtoReflect.Descriptor instead.
 func (*DataBatch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{6}
+	return file_data_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataBatch) GetDelegation() uint64 {
@@ -1078,7 +1567,7 @@ type DataUndelegate struct {
 
 func (x *DataUndelegate) Reset() {
 	*x = DataUndelegate{}
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1579,7 @@ func (x *DataUndelegate) String() string {
 func (*DataUndelegate) ProtoMessage() {}
 
 func (x *DataUndelegate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1592,7 @@ func (x *DataUndelegate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUndelegate.ProtoReflect.Descriptor instead.
 func (*DataUndelegate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{7}
+	return file_data_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataUndelegate) GetId() uint64 {
@@ -1123,7 +1612,7 @@ type DataRows struct {
 
 func (x *DataRows) Reset() {
 	*x = DataRows{}
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1624,7 @@ func (x *DataRows) String() string {
 func (*DataRows) ProtoMessage() {}
 
 func (x *DataRows) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1637,7 @@ func (x *DataRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRows.ProtoReflect.Descriptor instead.
 func (*DataRows) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{8}
+	return file_data_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataRows) GetRows() []*DataRow {
@@ -1163,13 +1652,14 @@ type DataCaller struct {
 	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
 	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	TrashEntry    uint64                 `protobuf:"varint,60,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"` // only while that entry expires: the modes of its mirrors do not count
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCaller) Reset() {
 	*x = DataCaller{}
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1671,7 @@ func (x *DataCaller) String() string {
 func (*DataCaller) ProtoMessage() {}
 
 func (x *DataCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1684,7 @@ func (x *DataCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCaller.ProtoReflect.Descriptor instead.
 func (*DataCaller) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{9}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataCaller) GetUid() uint32 {
@@ -1216,6 +1706,13 @@ func (x *DataCaller) GetGroups() []uint32 {
 		return x.Groups
 	}
 	return nil
+}
+
+func (x *DataCaller) GetTrashEntry() uint64 {
+	if x != nil {
+		return x.TrashEntry
+	}
+	return 0
 }
 
 // DataMake creates a file, directory, symlink or device. Without exclusive an existing name is the answer.
@@ -1240,7 +1737,7 @@ type DataMake struct {
 
 func (x *DataMake) Reset() {
 	*x = DataMake{}
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1252,7 +1749,7 @@ func (x *DataMake) String() string {
 func (*DataMake) ProtoMessage() {}
 
 func (x *DataMake) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1265,7 +1762,7 @@ func (x *DataMake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMake.ProtoReflect.Descriptor instead.
 func (*DataMake) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{10}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataMake) GetParent() uint64 {
@@ -1363,7 +1860,7 @@ type DataLink struct {
 
 func (x *DataLink) Reset() {
 	*x = DataLink{}
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1872,7 @@ func (x *DataLink) String() string {
 func (*DataLink) ProtoMessage() {}
 
 func (x *DataLink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1885,7 @@ func (x *DataLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLink.ProtoReflect.Descriptor instead.
 func (*DataLink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{11}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataLink) GetIno() uint64 {
@@ -1427,7 +1924,7 @@ type DataUnlink struct {
 
 func (x *DataUnlink) Reset() {
 	*x = DataUnlink{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1936,7 @@ func (x *DataUnlink) String() string {
 func (*DataUnlink) ProtoMessage() {}
 
 func (x *DataUnlink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1949,7 @@ func (x *DataUnlink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlink.ProtoReflect.Descriptor instead.
 func (*DataUnlink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataUnlink) GetParent() uint64 {
@@ -1511,7 +2008,7 @@ type DataPrune struct {
 
 func (x *DataPrune) Reset() {
 	*x = DataPrune{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +2020,7 @@ func (x *DataPrune) String() string {
 func (*DataPrune) ProtoMessage() {}
 
 func (x *DataPrune) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +2033,7 @@ func (x *DataPrune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPrune.ProtoReflect.Descriptor instead.
 func (*DataPrune) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataPrune) GetTop() uint64 {
@@ -1567,6 +2064,221 @@ func (x *DataPrune) GetWithin() uint64 {
 	return 0
 }
 
+// DataDiscard is file.Discard.
+type DataDiscard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tree          uint64                 `protobuf:"varint,1,opt,name=tree,proto3" json:"tree,omitempty"`
+	Trash         uint64                 `protobuf:"varint,2,opt,name=trash,proto3" json:"trash,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,3,opt,name=remover,proto3" json:"remover,omitempty"`
+	Final         bool                   `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
+	Restoring     bool                   `protobuf:"varint,5,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDiscard) Reset() {
+	*x = DataDiscard{}
+	mi := &file_data_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDiscard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDiscard) ProtoMessage() {}
+
+func (x *DataDiscard) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
+func (*DataDiscard) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DataDiscard) GetTree() uint64 {
+	if x != nil {
+		return x.Tree
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataDiscard) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+func (x *DataDiscard) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
+// DataExpire deletes an entry of a trash, if it is still of that inode and time, and an abandoned trash that is empty.
+type DataExpire struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Trash         uint64                 `protobuf:"varint,1,opt,name=trash,proto3" json:"trash,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
+	Removed       int64                  `protobuf:"fixed64,4,opt,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataExpire) Reset() {
+	*x = DataExpire{}
+	mi := &file_data_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataExpire) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataExpire) ProtoMessage() {}
+
+func (x *DataExpire) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataExpire.ProtoReflect.Descriptor instead.
+func (*DataExpire) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DataExpire) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataExpire) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataExpire) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataExpire) GetRemoved() int64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+// DataOpenEntry is an entry of a trash that takes a remover's further names until a time.
+type DataOpenEntry struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remover       uint64                 `protobuf:"fixed64,1,opt,name=remover,proto3" json:"remover,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // before any date was appended
+	Until         int64                  `protobuf:"fixed64,4,opt,name=until,proto3" json:"until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataOpenEntry) Reset() {
+	*x = DataOpenEntry{}
+	mi := &file_data_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataOpenEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataOpenEntry) ProtoMessage() {}
+
+func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataOpenEntry.ProtoReflect.Descriptor instead.
+func (*DataOpenEntry) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *DataOpenEntry) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *DataOpenEntry) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataOpenEntry) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataOpenEntry) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
 // DataName is an entry of a directory.
 type DataName struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1580,7 +2292,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1592,7 +2304,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1605,7 +2317,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -1650,7 +2362,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +2374,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +2387,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -1737,7 +2449,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1749,7 +2461,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +2474,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -1839,7 +2551,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2563,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2576,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -1900,7 +2612,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2624,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2637,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -1975,7 +2687,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2699,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2712,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -2091,7 +2803,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2815,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2828,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -2144,7 +2856,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2868,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2881,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -2198,7 +2910,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2922,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2935,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -2260,7 +2972,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2984,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2997,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -2335,7 +3047,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2347,7 +3059,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2360,7 +3072,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -2401,7 +3113,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +3125,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +3138,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -2453,7 +3165,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +3177,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +3190,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -2497,15 +3209,16 @@ type DataRepair struct {
 	Subdirectories uint32 `protobuf:"varint,3,opt,name=subdirectories,proto3" json:"subdirectories,omitempty"`
 	DirVersion     uint64 `protobuf:"varint,4,opt,name=dir_version,json=dirVersion,proto3" json:"dir_version,omitempty"`
 	// What the sums said when they were counted, and what came out.
-	Was           *DataUsage `protobuf:"bytes,5,opt,name=was,proto3" json:"was,omitempty"`
-	Is            *DataUsage `protobuf:"bytes,6,opt,name=is,proto3" json:"is,omitempty"`
+	Was           *DataUsage       `protobuf:"bytes,5,opt,name=was,proto3" json:"was,omitempty"`
+	Is            *DataUsage       `protobuf:"bytes,6,opt,name=is,proto3" json:"is,omitempty"`
+	Quota         *DataQuotaRepair `protobuf:"bytes,70,opt,name=quota,proto3" json:"quota,omitempty"` // version 8: it mends only this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +3230,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +3243,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -2575,6 +3288,13 @@ func (x *DataRepair) GetIs() *DataUsage {
 	return nil
 }
 
+func (x *DataRepair) GetQuota() *DataQuotaRepair {
+	if x != nil {
+		return x.Quota
+	}
+	return nil
+}
+
 // DataForget says that nodes have deleted blocks, or that nobody will.
 type DataForget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2585,7 +3305,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +3317,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +3330,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -2630,7 +3350,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +3362,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +3375,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -2684,7 +3404,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +3416,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +3429,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -2738,7 +3458,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +3470,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +3483,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -2811,7 +3531,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +3543,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +3556,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -2888,6 +3608,214 @@ func (x *DataClone) GetIfTo() *DataRevision {
 	return nil
 }
 
+// DataCloneTree is a step of the copy of a file or tree (docs/design/clones.md).
+type DataCloneTree struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          DataCloneTree_Step     `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.DataCloneTree_Step" json:"step,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`           // of BEGIN: the directory that gets the copy; of HOLD, FINISH and CANCEL: the staging directory
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`          // of BEGIN
+	Snapshot      uint64                 `protobuf:"varint,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // of COPY; 0 reads the present state
+	Entries       []*DataCloneEntry      `protobuf:"bytes,5,rep,name=entries,proto3" json:"entries,omitempty"`    // of COPY
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneTree) Reset() {
+	*x = DataCloneTree{}
+	mi := &file_data_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneTree) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneTree) ProtoMessage() {}
+
+func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
+func (*DataCloneTree) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *DataCloneTree) GetStep() DataCloneTree_Step {
+	if x != nil {
+		return x.Step
+	}
+	return DataCloneTree_STEP_UNSPECIFIED
+}
+
+func (x *DataCloneTree) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataCloneTree) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataCloneTree) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *DataCloneTree) GetEntries() []*DataCloneEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+// DataCloneEntry asks for a copy of an inode in a directory of a staging tree.
+type DataCloneEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	From  uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	Dir   uint64                 `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Name  []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, the copy has been made and has a name in copy_dir. It is continued if it is incomplete, and else linked.
+	Copy          uint64 `protobuf:"varint,4,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyDir       uint64 `protobuf:"varint,5,opt,name=copy_dir,json=copyDir,proto3" json:"copy_dir,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneEntry) Reset() {
+	*x = DataCloneEntry{}
+	mi := &file_data_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneEntry) ProtoMessage() {}
+
+func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
+func (*DataCloneEntry) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *DataCloneEntry) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataCloneEntry) GetCopy() uint64 {
+	if x != nil {
+		return x.Copy
+	}
+	return 0
+}
+
+func (x *DataCloneEntry) GetCopyDir() uint64 {
+	if x != nil {
+		return x.CopyDir
+	}
+	return 0
+}
+
+// DataCloneCursor says how far the rows of an inode have been copied.
+type DataCloneCursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot      uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // the key of the source's first row that is missing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCloneCursor) Reset() {
+	*x = DataCloneCursor{}
+	mi := &file_data_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCloneCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCloneCursor) ProtoMessage() {}
+
+func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
+func (*DataCloneCursor) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *DataCloneCursor) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *DataCloneCursor) GetNext() []byte {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
 // DataLockEpoch begins an epoch of locks: the leader that proposes it knows none and waits for the registered sessions to claim theirs.
 type DataLockEpoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2897,7 +3825,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3837,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3850,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -2937,7 +3865,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3877,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3890,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -2988,18 +3916,19 @@ func (x *DataLockSession) GetDrop() bool {
 
 // DataSpread tells a group which one it is, and where new directories go.
 type DataSpread struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
-	Dirs          string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
-	Planned       bool                   `protobuf:"varint,4,opt,name=planned,proto3" json:"planned,omitempty"` // version 6: it yields to what operators have said
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Number           uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Groups           uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
+	Dirs             string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Planned          bool                   `protobuf:"varint,4,opt,name=planned,proto3" json:"planned,omitempty"`                                            // version 6: it yields to what operators have said
+	SnapshotRevision uint64                 `protobuf:"varint,45,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"` // of the list of snapshots that the new groups have
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3940,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3953,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -3055,6 +3984,13 @@ func (x *DataSpread) GetPlanned() bool {
 	return false
 }
 
+func (x *DataSpread) GetSnapshotRevision() uint64 {
+	if x != nil {
+		return x.SnapshotRevision
+	}
+	return 0
+}
+
 // DataPlanner says, in data/0, whether groups are made and slots moved only by operators. Until one has, they are.
 type DataPlanner struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3066,7 +4002,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +4014,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +4027,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -3124,7 +4060,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +4072,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +4085,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -3218,7 +4154,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +4166,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +4179,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -3313,7 +4249,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +4261,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +4274,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -3364,17 +4300,18 @@ func (x *DataRow) GetDeleted() bool {
 
 // DataSettle ends a loan with what the command wrote; without rows nothing has happened. The group that decided stores it until the lender has it.
 type DataSettle struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lender        uint32                 `protobuf:"varint,2,opt,name=lender,proto3" json:"lender,omitempty"`
-	Rows          []*DataRow             `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Id               uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lender           uint32                 `protobuf:"varint,2,opt,name=lender,proto3" json:"lender,omitempty"`
+	Rows             []*DataRow             `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	SnapshotRevision uint64                 `protobuf:"varint,45,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"` // of the deciding group's list of snapshots, when it decided
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +4323,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +4336,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -3423,6 +4360,13 @@ func (x *DataSettle) GetRows() []*DataRow {
 	return nil
 }
 
+func (x *DataSettle) GetSnapshotRevision() uint64 {
+	if x != nil {
+		return x.SnapshotRevision
+	}
+	return 0
+}
+
 // DataRecall asks the deciding group about a loan. If the result does not name it as decided, no command will ever use it.
 type DataRecall struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3434,7 +4378,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +4390,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +4403,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -3486,7 +4430,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3498,7 +4442,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3511,7 +4455,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -3538,7 +4482,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +4494,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +4507,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -3634,7 +4578,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3646,7 +4590,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3659,7 +4603,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -3696,7 +4640,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +4652,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +4665,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -3769,7 +4713,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +4725,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +4738,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3863,7 +4807,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4819,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4832,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3914,7 +4858,8 @@ type DataResult struct {
 	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`                          // a truncate, purge or prune is not done yet: ask again
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                          // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`                // of a relocation: which moves took place
-	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move
+	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move; the catalog's revision
+	Copies        []uint64               `protobuf:"varint,55,rep,packed,name=copies,proto3" json:"copies,omitempty"`              // of the entries that a DataCloneTree has dealt with
 	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`                     // of a repair; if not, things have changed since the check
 	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                          // added by the lender's leader
 	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"`           // loans for which there is a DataSettle
@@ -3930,7 +4875,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3942,7 +4887,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3955,7 +4900,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -4005,6 +4950,13 @@ func (x *DataResult) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *DataResult) GetCopies() []uint64 {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
 }
 
 func (x *DataResult) GetMended() bool {
@@ -4094,20 +5046,34 @@ type DataInode struct {
 	XattrBytes uint32                 `protobuf:"varint,19,opt,name=xattr_bytes,json=xattrBytes,proto3" json:"xattr_bytes,omitempty"` // names with their NULs; 0 means no attributes
 	Extents    uint64                 `protobuf:"varint,20,opt,name=extents,proto3" json:"extents,omitempty"`
 	// Access control lists as setxattr(2) takes them. acl is there only if it says more than mode.
-	Acl           []byte        `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
-	DefaultAcl    []byte        `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
-	Linkable      bool          `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`      // made without a name, and may get one
-	Listed        bool          `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`          // in answers, which have no lists: it has some
-	Capability    bool          `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`  // has the attribute security.capability
-	Settings      *DataSettings `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
-	Delegation    uint64        `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Acl               []byte            `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
+	DefaultAcl        []byte            `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
+	Trash             uint64            `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"`                               // of a directory: its .dc/trash
+	TrashAgeNs        int64             `protobuf:"varint,61,opt,name=trash_age_ns,json=trashAgeNs,proto3" json:"trash_age_ns,omitempty"` // only of a trash
+	TrashEntry        uint64            `protobuf:"varint,62,opt,name=trash_entry,json=trashEntry,proto3" json:"trash_entry,omitempty"`   // of a directory that was made as a mirror: the top of its entry
+	OpenEntries       []*DataOpenEntry  `protobuf:"bytes,63,rep,name=open_entries,json=openEntries,proto3" json:"open_entries,omitempty"` // of a directory whose parent has a trash
+	Linkable          bool              `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`                         // made without a name, and may get one
+	Cloner            *uint32           `protobuf:"varint,55,opt,name=cloner,proto3,oneof" json:"cloner,omitempty"`                       // of a staging directory: the user who builds a clone in it
+	Cloning           *DataCloneCursor  `protobuf:"bytes,56,opt,name=cloning,proto3" json:"cloning,omitempty"`                            // of a copy that still lacks extents or attributes
+	Listed            bool              `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`                             // in answers, which have no lists: it has some
+	Capability        bool              `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`                     // has the attribute security.capability
+	Snapshots         bool              `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
+	SnapshotsRevision uint64            `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
+	Layout            *DataLayout       `protobuf:"bytes,40,opt,name=layout,proto3" json:"layout,omitempty"`                                                // absent for the default
+	Settings          *DataSettings     `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                                            // of a directory
+	Delegation        uint64            `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                                      // means nothing once that has ended
+	Quotas            []*DataQuotaNames `protobuf:"bytes,70,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                // that it counts towards
+	Recounting        []uint64          `protobuf:"varint,71,rep,packed,name=recounting,proto3" json:"recounting,omitempty"`                                // quotas that a directory has entered or left, and its entries not yet
+	QuotaReleased     int64             `protobuf:"varint,72,opt,name=quota_released,json=quotaReleased,proto3" json:"quota_released,omitempty"`            // bytes that stopped counting when it lost its last name
+	QuotaBytesLocked  bool              `protobuf:"varint,73,opt,name=quota_bytes_locked,json=quotaBytesLocked,proto3" json:"quota_bytes_locked,omitempty"` // root has set the limit
+	QuotaFilesLocked  bool              `protobuf:"varint,74,opt,name=quota_files_locked,json=quotaFilesLocked,proto3" json:"quota_files_locked,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +5085,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +5098,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -4289,11 +5255,53 @@ func (x *DataInode) GetDefaultAcl() []byte {
 	return nil
 }
 
+func (x *DataInode) GetTrash() uint64 {
+	if x != nil {
+		return x.Trash
+	}
+	return 0
+}
+
+func (x *DataInode) GetTrashAgeNs() int64 {
+	if x != nil {
+		return x.TrashAgeNs
+	}
+	return 0
+}
+
+func (x *DataInode) GetTrashEntry() uint64 {
+	if x != nil {
+		return x.TrashEntry
+	}
+	return 0
+}
+
+func (x *DataInode) GetOpenEntries() []*DataOpenEntry {
+	if x != nil {
+		return x.OpenEntries
+	}
+	return nil
+}
+
 func (x *DataInode) GetLinkable() bool {
 	if x != nil {
 		return x.Linkable
 	}
 	return false
+}
+
+func (x *DataInode) GetCloner() uint32 {
+	if x != nil && x.Cloner != nil {
+		return *x.Cloner
+	}
+	return 0
+}
+
+func (x *DataInode) GetCloning() *DataCloneCursor {
+	if x != nil {
+		return x.Cloning
+	}
+	return nil
 }
 
 func (x *DataInode) GetListed() bool {
@@ -4310,6 +5318,27 @@ func (x *DataInode) GetCapability() bool {
 	return false
 }
 
+func (x *DataInode) GetSnapshots() bool {
+	if x != nil {
+		return x.Snapshots
+	}
+	return false
+}
+
+func (x *DataInode) GetSnapshotsRevision() uint64 {
+	if x != nil {
+		return x.SnapshotsRevision
+	}
+	return 0
+}
+
+func (x *DataInode) GetLayout() *DataLayout {
+	if x != nil {
+		return x.Layout
+	}
+	return nil
+}
+
 func (x *DataInode) GetSettings() *DataSettings {
 	if x != nil {
 		return x.Settings
@@ -4324,17 +5353,56 @@ func (x *DataInode) GetDelegation() uint64 {
 	return 0
 }
 
+func (x *DataInode) GetQuotas() []*DataQuotaNames {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+func (x *DataInode) GetRecounting() []uint64 {
+	if x != nil {
+		return x.Recounting
+	}
+	return nil
+}
+
+func (x *DataInode) GetQuotaReleased() int64 {
+	if x != nil {
+		return x.QuotaReleased
+	}
+	return 0
+}
+
+func (x *DataInode) GetQuotaBytesLocked() bool {
+	if x != nil {
+		return x.QuotaBytesLocked
+	}
+	return false
+}
+
+func (x *DataInode) GetQuotaFilesLocked() bool {
+	if x != nil {
+		return x.QuotaFilesLocked
+	}
+	return false
+}
+
 type DataDentry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	Type          uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Ino    uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Type   uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	Quotas []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // in which the inode counts this name, outermost first
+	// Only of the entries of a trash.
+	Removed       int64       `protobuf:"fixed64,60,opt,name=removed,proto3" json:"removed,omitempty"`
+	Remover       *DataCaller `protobuf:"bytes,61,opt,name=remover,proto3" json:"remover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +5414,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +5427,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -4376,21 +5444,251 @@ func (x *DataDentry) GetType() uint32 {
 	return 0
 }
 
+func (x *DataDentry) GetQuotas() []uint64 {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+func (x *DataDentry) GetRemoved() int64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+func (x *DataDentry) GetRemover() *DataCaller {
+	if x != nil {
+		return x.Remover
+	}
+	return nil
+}
+
+// DataQuotaNames is how many names an inode has below a directory with a quota.
+type DataQuotaNames struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           uint64                 `protobuf:"varint,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Names         int32                  `protobuf:"varint,2,opt,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaNames) Reset() {
+	*x = DataQuotaNames{}
+	mi := &file_data_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaNames) ProtoMessage() {}
+
+func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
+func (*DataQuotaNames) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *DataQuotaNames) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataQuotaNames) GetNames() int32 {
+	if x != nil {
+		return x.Names
+	}
+	return 0
+}
+
+// DataQuotaCount is the stored sum over one slot's inodes in one quota.
+type DataQuotaCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Files int64                  `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`
+	Dirs  int64                  `protobuf:"varint,2,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Bytes int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The sums of the upper and the lower 32 bits of the sizes. Sparse files could overflow a single sum.
+	SizeHigh      int64 `protobuf:"varint,4,opt,name=size_high,json=sizeHigh,proto3" json:"size_high,omitempty"`
+	SizeLow       int64 `protobuf:"varint,5,opt,name=size_low,json=sizeLow,proto3" json:"size_low,omitempty"`
+	Recounting    int64 `protobuf:"varint,6,opt,name=recounting,proto3" json:"recounting,omitempty"` // directories
+	Removing      int64 `protobuf:"varint,7,opt,name=removing,proto3" json:"removing,omitempty"`     // trees
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaCount) Reset() {
+	*x = DataQuotaCount{}
+	mi := &file_data_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaCount) ProtoMessage() {}
+
+func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
+func (*DataQuotaCount) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *DataQuotaCount) GetFiles() int64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetDirs() int64 {
+	if x != nil {
+		return x.Dirs
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetSizeHigh() int64 {
+	if x != nil {
+		return x.SizeHigh
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetSizeLow() int64 {
+	if x != nil {
+		return x.SizeLow
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetRecounting() int64 {
+	if x != nil {
+		return x.Recounting
+	}
+	return 0
+}
+
+func (x *DataQuotaCount) GetRemoving() int64 {
+	if x != nil {
+		return x.Removing
+	}
+	return 0
+}
+
+// DataQuotaRepair mends a count of the quota of DataRepair.ino, or without was the quotas that this inode is in.
+type DataQuotaRepair struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Was           *DataQuotaCount        `protobuf:"bytes,2,opt,name=was,proto3" json:"was,omitempty"`
+	Is            *DataQuotaCount        `protobuf:"bytes,3,opt,name=is,proto3" json:"is,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataQuotaRepair) Reset() {
+	*x = DataQuotaRepair{}
+	mi := &file_data_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataQuotaRepair) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataQuotaRepair) ProtoMessage() {}
+
+func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
+func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *DataQuotaRepair) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataQuotaRepair) GetWas() *DataQuotaCount {
+	if x != nil {
+		return x.Was
+	}
+	return nil
+}
+
+func (x *DataQuotaRepair) GetIs() *DataQuotaCount {
+	if x != nil {
+		return x.Is
+	}
+	return nil
+}
+
 // DataRemoval is the stored progress of the removal of a tree.
 type DataRemoval struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Caller        *DataCaller            `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Parent        uint64                 `protobuf:"varint,2,opt,name=parent,proto3" json:"parent,omitempty"`   // where the tree was
-	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`           // the directory that is being emptied
-	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`      // its last name that was dealt with
-	Refused       bool                   `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"` // something had to be left
+	Parent        uint64                 `protobuf:"varint,2,opt,name=parent,proto3" json:"parent,omitempty"`                                 // where the tree was
+	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`                                         // the directory that is being emptied
+	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`                                    // its last name that was dealt with
+	Refused       bool                   `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`                               // something had to be left
+	HeldUntilMs   int64                  `protobuf:"varint,55,opt,name=held_until_ms,json=heldUntilMs,proto3" json:"held_until_ms,omitempty"` // of a clone's staging directory: nothing is removed before this time of the log's clock
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +5700,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +5713,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -4453,18 +5751,26 @@ func (x *DataRemoval) GetRefused() bool {
 	return false
 }
 
+func (x *DataRemoval) GetHeldUntilMs() int64 {
+	if x != nil {
+		return x.HeldUntilMs
+	}
+	return 0
+}
+
 type DataExtent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Len           int64                  `protobuf:"varint,1,opt,name=len,proto3" json:"len,omitempty"`
 	Block         []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
 	BlockOff      int64                  `protobuf:"varint,3,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"` // a file.Layout
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4476,7 +5782,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4489,7 +5795,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -4513,9 +5819,17 @@ func (x *DataExtent) GetBlockOff() int64 {
 	return 0
 }
 
+func (x *DataExtent) GetLayout() uint32 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
+}
+
 type DataBlock struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Refs          uint32                 `protobuf:"varint,1,opt,name=refs,proto3" json:"refs,omitempty"`
+	Layouts       []*DataLayoutRefs      `protobuf:"bytes,40,rep,name=layouts,proto3" json:"layouts,omitempty"` // those of refs that do not have the default layout
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4524,7 +5838,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +5850,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +5863,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -4557,6 +5871,13 @@ func (x *DataBlock) GetRefs() uint32 {
 		return x.Refs
 	}
 	return 0
+}
+
+func (x *DataBlock) GetLayouts() []*DataLayoutRefs {
+	if x != nil {
+		return x.Layouts
+	}
+	return nil
 }
 
 func (x *DataBlock) GetSize() uint32 {
@@ -4583,7 +5904,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +5916,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +5929,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -4629,7 +5950,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +5962,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +5975,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -4683,14 +6004,16 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xc5\x0e\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xc8\x12\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
 	"\x03now\x18\x03 \x01(\x10R\x03now\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\x06R\arequest\x12-\n" +
 	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x12\x14\n" +
-	"\x05round\x18\x06 \x01(\x04R\x05round\x12-\n" +
+	"\x05round\x18\x06 \x01(\x04R\x05round\x124\n" +
+	"\adiscard\x18? \x01(\v2\x1a.dc.command.v1.DataDiscardR\adiscard\x12\x1b\n" +
+	"\ttrash_seq\x18@ \x01(\x04R\btrashSeq\x12-\n" +
 	"\x04make\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.DataMakeH\x00R\x04make\x12-\n" +
 	"\x04link\x18\v \x01(\v2\x17.dc.command.v1.DataLinkH\x00R\x04link\x123\n" +
@@ -4718,21 +6041,57 @@ const file_data_proto_rawDesc = "" +
 	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
 	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
 	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
-	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x12<\n" +
-	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x129\n" +
+	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x123\n" +
+	"\x06expire\x18> \x01(\v2\x19.dc.command.v1.DataExpireH\x00R\x06expire\x129\n" +
+	"\brelayout\x18) \x01(\v2\x1b.dc.command.v1.DataRelayoutH\x00R\brelayout\x12<\n" +
+	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x12C\n" +
+	"\fcatalog_step\x18- \x01(\v2\x1e.dc.command.v1.DataCatalogStepH\x00R\vcatalogStep\x12F\n" +
+	"\rsnapshot_list\x18. \x01(\v2\x1f.dc.command.v1.DataSnapshotListH\x00R\fsnapshotList\x12*\n" +
+	"\x03pin\x18/ \x01(\v2\x16.dc.command.v1.DataPinH\x00R\x03pin\x12F\n" +
+	"\rdrop_versions\x180 \x01(\v2\x1f.dc.command.v1.DataDropVersionsH\x00R\fdropVersions\x12=\n" +
+	"\n" +
+	"clone_tree\x187 \x01(\v2\x1c.dc.command.v1.DataCloneTreeH\x00R\tcloneTree\x129\n" +
 	"\bdelegate\x18e \x01(\v2\x1b.dc.command.v1.DataDelegateH\x00R\bdelegate\x120\n" +
 	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
 	"\n" +
 	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
 	"undelegateB\x04\n" +
-	"\x02op\"?\n" +
+	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
-	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01B\f\n" +
+	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
+	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
+	"\breplicas\x18\x03 \x01(\x11R\breplicas\x12\x19\n" +
+	"\btrash_ns\x18\x04 \x01(\x12R\atrashNs\x12\x1f\n" +
+	"\vquota_bytes\x18\x05 \x01(\x12R\n" +
+	"quotaBytes\x12\x1f\n" +
+	"\vquota_files\x18\x06 \x01(\x12R\n" +
+	"quotaFiles\x12*\n" +
+	"\x11snapshot_every_ns\x18\a \x01(\x12R\x0fsnapshotEveryNs\x12#\n" +
+	"\rsnapshot_keep\x18\b \x01(\x11R\fsnapshotKeep\x12!\n" +
+	"\freplicas_uid\x18( \x01(\rR\vreplicasUidB\f\n" +
 	"\n" +
-	"_writeback\"Z\n" +
+	"_writebackB\v\n" +
+	"\t_compress\"Z\n" +
 	"\rDataConfigure\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x127\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x9d\x01\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x83\x01\n" +
+	"\n" +
+	"DataLayout\x12\x1a\n" +
+	"\breplicas\x18\x01 \x01(\rR\breplicas\x12\"\n" +
+	"\funcompressed\x18\x02 \x01(\bR\funcompressed\x12#\n" +
+	"\ruser_replicas\x18\x03 \x01(\rR\fuserReplicas\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\" \n" +
+	"\fDataRelayout\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\"q\n" +
+	"\x14DataRelayoutProgress\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
+	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x1f\n" +
+	"\vonly_quotas\x18F \x01(\bR\n" +
+	"onlyQuotas\"<\n" +
+	"\x0eDataLayoutRefs\x12\x16\n" +
+	"\x06layout\x18\x01 \x01(\rR\x06layout\x12\x12\n" +
+	"\x04refs\x18\x02 \x01(\x05R\x04refs\"\x9d\x01\n" +
 	"\x0eDataDelegation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
@@ -4755,12 +6114,14 @@ const file_data_proto_rawDesc = "" +
 	"\x0eDataUndelegate\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\"6\n" +
 	"\bDataRows\x12*\n" +
-	"\x04rows\x18\x01 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"H\n" +
+	"\x04rows\x18\x01 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"i\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xcc\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1f\n" +
+	"\vtrash_entry\x18< \x01(\x04R\n" +
+	"trashEntry\"\xcc\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4794,7 +6155,24 @@ const file_data_proto_rawDesc = "" +
 	"\x03top\x18\x01 \x01(\x04R\x03top\x12.\n" +
 	"\x04part\x18\x02 \x01(\v2\x1a.dc.command.v1.DataRemovalR\x04part\x121\n" +
 	"\arefused\x18\x03 \x01(\v2\x17.dc.command.v1.DataNameR\arefused\x12\x16\n" +
-	"\x06within\x18\x04 \x01(\x04R\x06within\"V\n" +
+	"\x06within\x18\x04 \x01(\x04R\x06within\"\x85\x01\n" +
+	"\vDataDiscard\x12\x12\n" +
+	"\x04tree\x18\x01 \x01(\x04R\x04tree\x12\x14\n" +
+	"\x05trash\x18\x02 \x01(\x04R\x05trash\x12\x18\n" +
+	"\aremover\x18\x03 \x01(\x06R\aremover\x12\x14\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\x12\x1c\n" +
+	"\trestoring\x18\x05 \x01(\bR\trestoring\"b\n" +
+	"\n" +
+	"DataExpire\x12\x14\n" +
+	"\x05trash\x18\x01 \x01(\x04R\x05trash\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
+	"\x03ino\x18\x03 \x01(\x04R\x03ino\x12\x18\n" +
+	"\aremoved\x18\x04 \x01(\x10R\aremoved\"e\n" +
+	"\rDataOpenEntry\x12\x18\n" +
+	"\aremover\x18\x01 \x01(\x06R\aremover\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
+	"\x05until\x18\x04 \x01(\x10R\x05until\"V\n" +
 	"\bDataName\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
@@ -4877,7 +6255,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\"\x1f\n" +
 	"\tDataPurge\x12\x12\n" +
-	"\x04inos\x18\x01 \x03(\x04R\x04inos\"\xd1\x01\n" +
+	"\x04inos\x18\x01 \x03(\x04R\x04inos\"\x87\x02\n" +
 	"\n" +
 	"DataRepair\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -4886,7 +6264,8 @@ const file_data_proto_rawDesc = "" +
 	"\vdir_version\x18\x04 \x01(\x04R\n" +
 	"dirVersion\x12*\n" +
 	"\x03was\x18\x05 \x01(\v2\x18.dc.command.v1.DataUsageR\x03was\x12(\n" +
-	"\x02is\x18\x06 \x01(\v2\x18.dc.command.v1.DataUsageR\x02is\"@\n" +
+	"\x02is\x18\x06 \x01(\v2\x18.dc.command.v1.DataUsageR\x02is\x124\n" +
+	"\x05quota\x18F \x01(\v2\x1e.dc.command.v1.DataQuotaRepairR\x05quota\"@\n" +
 	"\n" +
 	"DataForget\x122\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x1a.dc.command.v1.DataGarbageR\x06blocks\"7\n" +
@@ -4908,18 +6287,42 @@ const file_data_proto_rawDesc = "" +
 	"\x06to_off\x18\x04 \x01(\x03R\x05toOff\x12\x10\n" +
 	"\x03len\x18\x05 \x01(\x03R\x03len\x124\n" +
 	"\aif_from\x18\x06 \x01(\v2\x1b.dc.command.v1.DataRevisionR\x06ifFrom\x120\n" +
-	"\x05if_to\x18\a \x01(\v2\x1b.dc.command.v1.DataRevisionR\x04ifTo\"\x0f\n" +
+	"\x05if_to\x18\a \x01(\v2\x1b.dc.command.v1.DataRevisionR\x04ifTo\"\xaf\x02\n" +
+	"\rDataCloneTree\x125\n" +
+	"\x04step\x18\x01 \x01(\x0e2!.dc.command.v1.DataCloneTree.StepR\x04step\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x1a\n" +
+	"\bsnapshot\x18\x04 \x01(\x04R\bsnapshot\x127\n" +
+	"\aentries\x18\x05 \x03(\v2\x1d.dc.command.v1.DataCloneEntryR\aentries\"l\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"STEP_BEGIN\x10\x01\x12\r\n" +
+	"\tSTEP_HOLD\x10\x02\x12\r\n" +
+	"\tSTEP_COPY\x10\x03\x12\x0f\n" +
+	"\vSTEP_FINISH\x10\x04\x12\x0f\n" +
+	"\vSTEP_CANCEL\x10\x05\"y\n" +
+	"\x0eDataCloneEntry\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\x04R\x03dir\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
+	"\x04copy\x18\x04 \x01(\x04R\x04copy\x12\x19\n" +
+	"\bcopy_dir\x18\x05 \x01(\x04R\acopyDir\"A\n" +
+	"\x0fDataCloneCursor\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\x0f\n" +
 	"\rDataLockEpoch\"S\n" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"j\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\"\x97\x01\n" +
 	"\n" +
 	"DataSpread\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
 	"\x04dirs\x18\x03 \x01(\tR\x04dirs\x12\x18\n" +
-	"\aplanned\x18\x04 \x01(\bR\aplanned\";\n" +
+	"\aplanned\x18\x04 \x01(\bR\aplanned\x12+\n" +
+	"\x11snapshot_revision\x18- \x01(\x04R\x10snapshotRevision\";\n" +
 	"\vDataPlanner\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\bR\x03off\x12\x1a\n" +
 	"\bfounding\x18\x02 \x01(\bR\bfounding\"\xa4\x01\n" +
@@ -4944,12 +6347,13 @@ const file_data_proto_rawDesc = "" +
 	"\aDataRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
-	"\adeleted\x18\x03 \x01(\bR\adeleted\"`\n" +
+	"\adeleted\x18\x03 \x01(\bR\adeleted\"\x8d\x01\n" +
 	"\n" +
 	"DataSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
 	"\x06lender\x18\x02 \x01(\rR\x06lender\x12*\n" +
-	"\x04rows\x18\x03 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"2\n" +
+	"\x04rows\x18\x03 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\x12+\n" +
+	"\x11snapshot_revision\x18- \x01(\x04R\x10snapshotRevision\"2\n" +
 	"\n" +
 	"DataRecall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
@@ -4999,7 +6403,7 @@ const file_data_proto_rawDesc = "" +
 	"\tSTEP_DROP\x10\x03\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\x9c\x04\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xb4\x04\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -5009,6 +6413,7 @@ const file_data_proto_rawDesc = "" +
 	"\x04gone\x18\x05 \x01(\x04R\x04gone\x12\x14\n" +
 	"\x05moved\x18\x14 \x03(\bR\x05moved\x12\x14\n" +
 	"\x05epoch\x18\x15 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06copies\x187 \x03(\x04R\x06copies\x12\x16\n" +
 	"\x06mended\x18\x16 \x01(\bR\x06mended\x12+\n" +
 	"\x04loan\x18\x17 \x01(\v2\x17.dc.command.v1.DataLoanR\x04loan\x12\x18\n" +
 	"\adecided\x18\x18 \x03(\x06R\adecided\x12/\n" +
@@ -5019,7 +6424,8 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\xb9\x05\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\x8f\n" +
+	"\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -5046,33 +6452,75 @@ const file_data_proto_rawDesc = "" +
 	"\aextents\x18\x14 \x01(\x04R\aextents\x12\x10\n" +
 	"\x03acl\x18\x15 \x01(\fR\x03acl\x12\x1f\n" +
 	"\vdefault_acl\x18\x16 \x01(\fR\n" +
-	"defaultAcl\x12\x1a\n" +
-	"\blinkable\x18\x17 \x01(\bR\blinkable\x12\x16\n" +
+	"defaultAcl\x12\x14\n" +
+	"\x05trash\x18< \x01(\x04R\x05trash\x12 \n" +
+	"\ftrash_age_ns\x18= \x01(\x03R\n" +
+	"trashAgeNs\x12\x1f\n" +
+	"\vtrash_entry\x18> \x01(\x04R\n" +
+	"trashEntry\x12?\n" +
+	"\fopen_entries\x18? \x03(\v2\x1c.dc.command.v1.DataOpenEntryR\vopenEntries\x12\x1a\n" +
+	"\blinkable\x18\x17 \x01(\bR\blinkable\x12\x1b\n" +
+	"\x06cloner\x187 \x01(\rH\x00R\x06cloner\x88\x01\x01\x128\n" +
+	"\acloning\x188 \x01(\v2\x1e.dc.command.v1.DataCloneCursorR\acloning\x12\x16\n" +
 	"\x06listed\x18\x19 \x01(\bR\x06listed\x12\x1e\n" +
 	"\n" +
 	"capability\x18\x18 \x01(\bR\n" +
-	"capability\x127\n" +
+	"capability\x12\x1c\n" +
+	"\tsnapshots\x18- \x01(\bR\tsnapshots\x12-\n" +
+	"\x12snapshots_revision\x18. \x01(\x04R\x11snapshotsRevision\x121\n" +
+	"\x06layout\x18( \x01(\v2\x19.dc.command.v1.DataLayoutR\x06layout\x127\n" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +
-	"delegation\"2\n" +
+	"delegation\x125\n" +
+	"\x06quotas\x18F \x03(\v2\x1d.dc.command.v1.DataQuotaNamesR\x06quotas\x12\x1e\n" +
+	"\n" +
+	"recounting\x18G \x03(\x04R\n" +
+	"recounting\x12%\n" +
+	"\x0equota_released\x18H \x01(\x03R\rquotaReleased\x12,\n" +
+	"\x12quota_bytes_locked\x18I \x01(\bR\x10quotaBytesLocked\x12,\n" +
+	"\x12quota_files_locked\x18J \x01(\bR\x10quotaFilesLockedB\t\n" +
+	"\a_cloner\"\x99\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\rR\x04type\"\x98\x01\n" +
+	"\x04type\x18\x02 \x01(\rR\x04type\x12\x16\n" +
+	"\x06quotas\x18F \x03(\x04R\x06quotas\x12\x18\n" +
+	"\aremoved\x18< \x01(\x10R\aremoved\x123\n" +
+	"\aremover\x18= \x01(\v2\x19.dc.command.v1.DataCallerR\aremover\"8\n" +
+	"\x0eDataQuotaNames\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x14\n" +
+	"\x05names\x18\x02 \x01(\x05R\x05names\"\xc4\x01\n" +
+	"\x0eDataQuotaCount\x12\x14\n" +
+	"\x05files\x18\x01 \x01(\x03R\x05files\x12\x12\n" +
+	"\x04dirs\x18\x02 \x01(\x03R\x04dirs\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1b\n" +
+	"\tsize_high\x18\x04 \x01(\x03R\bsizeHigh\x12\x19\n" +
+	"\bsize_low\x18\x05 \x01(\x03R\asizeLow\x12\x1e\n" +
+	"\n" +
+	"recounting\x18\x06 \x01(\x03R\n" +
+	"recounting\x12\x1a\n" +
+	"\bremoving\x18\a \x01(\x03R\bremoving\"\x85\x01\n" +
+	"\x0fDataQuotaRepair\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12/\n" +
+	"\x03was\x18\x02 \x01(\v2\x1d.dc.command.v1.DataQuotaCountR\x03was\x12-\n" +
+	"\x02is\x18\x03 \x01(\v2\x1d.dc.command.v1.DataQuotaCountR\x02is\"\xbc\x01\n" +
 	"\vDataRemoval\x121\n" +
 	"\x06caller\x18\x01 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x0e\n" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
-	"\arefused\x18\x05 \x01(\bR\arefused\"Q\n" +
+	"\arefused\x18\x05 \x01(\bR\arefused\x12\"\n" +
+	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"i\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\"I\n" +
+	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\x12\x16\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\"\x82\x01\n" +
 	"\tDataBlock\x12\x12\n" +
-	"\x04refs\x18\x01 \x01(\rR\x04refs\x12\x12\n" +
+	"\x04refs\x18\x01 \x01(\rR\x04refs\x127\n" +
+	"\alayouts\x18( \x03(\v2\x1d.dc.command.v1.DataLayoutRefsR\alayouts\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"!\n" +
 	"\tDataLocks\x12\x14\n" +
@@ -5094,143 +6542,180 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_data_proto_goTypes = []any{
-	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
-	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
-	(*DataCommand)(nil),     // 2: dc.command.v1.DataCommand
-	(*DataSettings)(nil),    // 3: dc.command.v1.DataSettings
-	(*DataConfigure)(nil),   // 4: dc.command.v1.DataConfigure
-	(*DataDelegation)(nil),  // 5: dc.command.v1.DataDelegation
-	(*DataDelegations)(nil), // 6: dc.command.v1.DataDelegations
-	(*DataDelegate)(nil),    // 7: dc.command.v1.DataDelegate
-	(*DataBatch)(nil),       // 8: dc.command.v1.DataBatch
-	(*DataUndelegate)(nil),  // 9: dc.command.v1.DataUndelegate
-	(*DataRows)(nil),        // 10: dc.command.v1.DataRows
-	(*DataCaller)(nil),      // 11: dc.command.v1.DataCaller
-	(*DataMake)(nil),        // 12: dc.command.v1.DataMake
-	(*DataLink)(nil),        // 13: dc.command.v1.DataLink
-	(*DataUnlink)(nil),      // 14: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),       // 15: dc.command.v1.DataPrune
-	(*DataName)(nil),        // 16: dc.command.v1.DataName
-	(*DataRename)(nil),      // 17: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 18: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 19: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 20: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 21: dc.command.v1.DataCommit
-	(*DataRevision)(nil),    // 22: dc.command.v1.DataRevision
-	(*DataTimes)(nil),       // 23: dc.command.v1.DataTimes
-	(*DataCompact)(nil),     // 24: dc.command.v1.DataCompact
-	(*DataAppend)(nil),      // 25: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 26: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 27: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 28: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 29: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 30: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 31: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 32: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 33: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 34: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 35: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 36: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 37: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 38: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 39: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 40: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 41: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 42: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 43: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 44: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 45: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 46: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 47: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 48: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 49: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 50: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 51: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 52: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 53: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 54: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 55: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 56: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 57: dc.command.v1.DataUsage
+	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
+	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),         // 2: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),          // 3: dc.command.v1.DataCommand
+	(*DataSettings)(nil),         // 4: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),        // 5: dc.command.v1.DataConfigure
+	(*DataLayout)(nil),           // 6: dc.command.v1.DataLayout
+	(*DataRelayout)(nil),         // 7: dc.command.v1.DataRelayout
+	(*DataRelayoutProgress)(nil), // 8: dc.command.v1.DataRelayoutProgress
+	(*DataLayoutRefs)(nil),       // 9: dc.command.v1.DataLayoutRefs
+	(*DataDelegation)(nil),       // 10: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil),      // 11: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),         // 12: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),            // 13: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),       // 14: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),             // 15: dc.command.v1.DataRows
+	(*DataCaller)(nil),           // 16: dc.command.v1.DataCaller
+	(*DataMake)(nil),             // 17: dc.command.v1.DataMake
+	(*DataLink)(nil),             // 18: dc.command.v1.DataLink
+	(*DataUnlink)(nil),           // 19: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),            // 20: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),          // 21: dc.command.v1.DataDiscard
+	(*DataExpire)(nil),           // 22: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),        // 23: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),             // 24: dc.command.v1.DataName
+	(*DataRename)(nil),           // 25: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),          // 26: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),         // 27: dc.command.v1.DataLocation
+	(*DataPiece)(nil),            // 28: dc.command.v1.DataPiece
+	(*DataCommit)(nil),           // 29: dc.command.v1.DataCommit
+	(*DataRevision)(nil),         // 30: dc.command.v1.DataRevision
+	(*DataTimes)(nil),            // 31: dc.command.v1.DataTimes
+	(*DataCompact)(nil),          // 32: dc.command.v1.DataCompact
+	(*DataAppend)(nil),           // 33: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),         // 34: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),      // 35: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),            // 36: dc.command.v1.DataPurge
+	(*DataRepair)(nil),           // 37: dc.command.v1.DataRepair
+	(*DataForget)(nil),           // 38: dc.command.v1.DataForget
+	(*DataGarbage)(nil),          // 39: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),         // 40: dc.command.v1.DataRelocate
+	(*DataMove)(nil),             // 41: dc.command.v1.DataMove
+	(*DataClone)(nil),            // 42: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),        // 43: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),       // 44: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),      // 45: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),        // 46: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),      // 47: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),           // 48: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 49: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 50: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 51: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 52: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 53: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 54: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 55: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 56: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 57: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 58: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 59: dc.command.v1.DataArrive
+	(*DataFence)(nil),            // 60: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 61: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 62: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 63: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 64: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 65: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 66: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 67: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 68: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 69: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 70: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 71: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),      // 72: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 73: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 74: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 75: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
-	11, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	40, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	12, // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	13, // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	14, // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	17, // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	18, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	21, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	25, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	26, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	27, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	28, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	30, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	32, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	34, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	35, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	36, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	15, // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	29, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	37, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	39, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	42, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	43, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	44, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	47, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	48, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	38, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	24, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	4,  // 28: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	7,  // 29: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
-	8,  // 30: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
-	9,  // 31: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	3,  // 32: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	5,  // 33: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	5,  // 34: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	2,  // 35: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	41, // 36: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	53, // 37: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	16, // 38: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	19, // 39: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	20, // 40: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	23, // 41: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	22, // 42: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	19, // 43: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	20, // 44: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	19, // 45: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	57, // 46: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	57, // 47: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	31, // 48: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	33, // 49: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	22, // 50: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	22, // 51: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	41, // 52: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	41, // 53: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	40, // 54: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	46, // 55: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	47, // 56: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 57: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 58: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	41, // 59: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	19, // 60: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	49, // 61: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	51, // 62: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	40, // 63: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	16, // 64: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	53, // 65: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	5,  // 66: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	3,  // 67: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	11, // 68: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	69, // [69:69] is the sub-list for method output_type
-	69, // [69:69] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	51, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	21, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	18, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	19, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	25, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	26, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	29, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	33, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	34, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	35, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	36, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	38, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	40, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	42, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	46, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	47, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	20, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	37, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	48, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	50, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	53, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	54, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	55, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	58, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	59, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	49, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	32, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	22, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
+	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	72, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	73, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	74, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	75, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	43, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	4,  // 40: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	10, // 41: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	10, // 42: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 43: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	52, // 44: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	67, // 45: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	24, // 46: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	27, // 47: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	28, // 48: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	31, // 49: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	30, // 50: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	27, // 51: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	28, // 52: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	27, // 53: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	71, // 54: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	71, // 55: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	66, // 56: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	39, // 57: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	41, // 58: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	30, // 59: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	30, // 60: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 61: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	44, // 62: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	52, // 63: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	52, // 64: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	51, // 65: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	57, // 66: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	58, // 67: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 68: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 69: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	52, // 70: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	27, // 71: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	60, // 72: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	62, // 73: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	51, // 74: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	24, // 75: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	67, // 76: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 77: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	23, // 78: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	45, // 79: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 80: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 81: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	64, // 82: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 83: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	65, // 84: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	65, // 85: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 86: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 87: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -5238,6 +6723,7 @@ func file_data_proto_init() {
 	if File_data_proto != nil {
 		return
 	}
+	file_data_catalog_proto_init()
 	file_data_proto_msgTypes[0].OneofWrappers = []any{
 		(*DataCommand_Make)(nil),
 		(*DataCommand_Link)(nil),
@@ -5265,23 +6751,31 @@ func file_data_proto_init() {
 		(*DataCommand_Arrive)(nil),
 		(*DataCommand_Planner)(nil),
 		(*DataCommand_Compact)(nil),
+		(*DataCommand_Expire)(nil),
+		(*DataCommand_Relayout)(nil),
 		(*DataCommand_Configure)(nil),
+		(*DataCommand_CatalogStep)(nil),
+		(*DataCommand_SnapshotList)(nil),
+		(*DataCommand_Pin)(nil),
+		(*DataCommand_DropVersions)(nil),
+		(*DataCommand_CloneTree)(nil),
 		(*DataCommand_Delegate)(nil),
 		(*DataCommand_Batch)(nil),
 		(*DataCommand_Undelegate)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
-	file_data_proto_msgTypes[10].OneofWrappers = []any{}
-	file_data_proto_msgTypes[16].OneofWrappers = []any{}
-	file_data_proto_msgTypes[21].OneofWrappers = []any{}
-	file_data_proto_msgTypes[37].OneofWrappers = []any{}
+	file_data_proto_msgTypes[14].OneofWrappers = []any{}
+	file_data_proto_msgTypes[23].OneofWrappers = []any{}
+	file_data_proto_msgTypes[28].OneofWrappers = []any{}
+	file_data_proto_msgTypes[47].OneofWrappers = []any{}
+	file_data_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   56,
+			NumEnums:      3,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

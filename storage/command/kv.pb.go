@@ -242,10 +242,12 @@ type KVCommand struct {
 	//	*KVCommand_Settle
 	//	*KVCommand_Txns
 	//	*KVCommand_Holders
-	Op            isKVCommand_Op `protobuf_oneof:"op"`
-	Origins       bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"` // directories that the command stores get KVRow.made or emptied; since 0.12.0
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	//	*KVCommand_EndTrash
+	Op             isKVCommand_Op `protobuf_oneof:"op"`
+	Origins        bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"`                                     // directories that the command stores get KVRow.made or emptied; since 0.12.0
+	ElsewhereBytes uint64         `protobuf:"varint,70,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // what other groups have of the table, if it has a quota
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KVCommand) Reset() {
@@ -517,11 +519,27 @@ func (x *KVCommand) GetHolders() *KVHolders {
 	return nil
 }
 
+func (x *KVCommand) GetEndTrash() *EndTrash {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_EndTrash); ok {
+			return x.EndTrash
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetOrigins() bool {
 	if x != nil {
 		return x.Origins
 	}
 	return false
+}
+
+func (x *KVCommand) GetElsewhereBytes() uint64 {
+	if x != nil {
+		return x.ElsewhereBytes
+	}
+	return 0
 }
 
 type isKVCommand_Op interface {
@@ -629,6 +647,10 @@ type KVCommand_Holders struct {
 	Holders *KVHolders `protobuf:"bytes,30,opt,name=holders,proto3,oneof"` // since 0.12.0
 }
 
+type KVCommand_EndTrash struct {
+	EndTrash *EndTrash `protobuf:"bytes,60,opt,name=end_trash,json=endTrash,proto3,oneof"` // format 0.12
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -678,6 +700,8 @@ func (*KVCommand_Settle) isKVCommand_Op() {}
 func (*KVCommand_Txns) isKVCommand_Op() {}
 
 func (*KVCommand_Holders) isKVCommand_Op() {}
+
+func (*KVCommand_EndTrash) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -821,6 +845,7 @@ type KVPut struct {
 	IfCreated     uint64                 `protobuf:"varint,8,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`     // 0: any; else the row must be the one made at this revision
 	Owner         *KVOwner               `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`                               // of a row that is made
 	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // 0: any; else the row's value must be of this revision. Format 0.12.
+	Undo          bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                               // it puts back the value that a failed replacement has replaced, and may exceed the quota
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -923,6 +948,13 @@ func (x *KVPut) GetIfRevision() uint64 {
 		return x.IfRevision
 	}
 	return 0
+}
+
+func (x *KVPut) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
 }
 
 // KVPuts is puts that have nothing to do with each other. Each has a revision of its own, and one that is refused does not stop the rest.
@@ -1274,11 +1306,12 @@ type KVSetTable struct {
 	TtlMs     *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`             // how long a row lives from when its value was replaced; 0: for ever
 	HistoryMs *int64                 `protobuf:"varint,3,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // since 0.6.0
 	// The rest is of version 2; KVTable says what it means.
-	Versions      *uint32 `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
-	Auto          *bool   `protobuf:"varint,5,opt,name=auto,proto3,oneof" json:"auto,omitempty"`
-	RangeBytes    *uint64 `protobuf:"varint,6,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
-	RangeLoad     *uint32 `protobuf:"varint,7,opt,name=range_load,json=rangeLoad,proto3,oneof" json:"range_load,omitempty"`
-	Hash          *uint32 `protobuf:"varint,8,opt,name=hash,proto3,oneof" json:"hash,omitempty"` // an empty table of one range becomes hashed, with so many ranges
+	Versions      *uint32        `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
+	Auto          *bool          `protobuf:"varint,5,opt,name=auto,proto3,oneof" json:"auto,omitempty"`
+	RangeBytes    *uint64        `protobuf:"varint,6,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
+	RangeLoad     *uint32        `protobuf:"varint,7,opt,name=range_load,json=rangeLoad,proto3,oneof" json:"range_load,omitempty"`
+	Hash          *uint32        `protobuf:"varint,8,opt,name=hash,proto3,oneof" json:"hash,omitempty"`       // an empty table of one range becomes hashed, with so many ranges
+	Safeguards    *SetSafeguards `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"` // format 0.12
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1367,6 +1400,13 @@ func (x *KVSetTable) GetHash() uint32 {
 		return *x.Hash
 	}
 	return 0
+}
+
+func (x *KVSetTable) GetSafeguards() *SetSafeguards {
+	if x != nil {
+		return x.Safeguards
+	}
+	return nil
 }
 
 // KVExpire removes some of the group's rows whose time to live is over.
@@ -2368,6 +2408,7 @@ type KVTell struct {
 	Settings      *KVSetTable            `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
 	Hashed        bool                   `protobuf:"varint,5,opt,name=hashed,proto3" json:"hashed,omitempty"`
 	Dropped       bool                   `protobuf:"varint,6,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	Safeguards    *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2442,6 +2483,13 @@ func (x *KVTell) GetDropped() bool {
 		return x.Dropped
 	}
 	return false
+}
+
+func (x *KVTell) GetSafeguards() *Safeguards {
+	if x != nil {
+		return x.Safeguards
+	}
+	return nil
 }
 
 // KVTold notes at the home that all members know an edition.
@@ -3437,6 +3485,8 @@ type KVTable struct {
 	Touches       uint64                 `protobuf:"varint,24,opt,name=touches,proto3" json:"touches,omitempty"`                         // Touched events since that began
 	Intents       uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
 	Cursor        []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the sweep
+	Safeguards    *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
+	BytesAtQuota  uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3651,6 +3701,20 @@ func (x *KVTable) GetCursor() []byte {
 		return x.Cursor
 	}
 	return nil
+}
+
+func (x *KVTable) GetSafeguards() *Safeguards {
+	if x != nil {
+		return x.Safeguards
+	}
+	return nil
+}
+
+func (x *KVTable) GetBytesAtQuota() uint64 {
+	if x != nil {
+		return x.BytesAtQuota
+	}
+	return 0
 }
 
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
@@ -3875,7 +3939,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x81\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xe2\n" +
 	"\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
@@ -3904,8 +3968,10 @@ const file_kv_proto_rawDesc = "" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
 	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12+\n" +
 	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
-	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x12\x18\n" +
-	"\aorigins\x18\x19 \x01(\bR\aoriginsB\x04\n" +
+	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x126\n" +
+	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12\x18\n" +
+	"\aorigins\x18\x19 \x01(\bR\aorigins\x12'\n" +
+	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytesB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -3915,7 +3981,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12,\n" +
-	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\xae\x02\n" +
+	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\xc2\x02\n" +
 	"\x05KVPut\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12&\n" +
@@ -3929,7 +3995,8 @@ const file_kv_proto_rawDesc = "" +
 	"if_created\x18\b \x01(\x04R\tifCreated\x12,\n" +
 	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x1f\n" +
 	"\vif_revision\x18\f \x01(\x04R\n" +
-	"ifRevision\"H\n" +
+	"ifRevision\x12\x12\n" +
+	"\x04undo\x18F \x01(\bR\x04undo\"H\n" +
 	"\x06KVPuts\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
 	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"e\n" +
@@ -3961,7 +4028,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
 	"\t_mtime_msB\t\n" +
-	"\a_ttl_ms\"\xd7\x02\n" +
+	"\a_ttl_ms\"\x95\x03\n" +
 	"\n" +
 	"KVSetTable\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x1a\n" +
@@ -3974,7 +4041,10 @@ const file_kv_proto_rawDesc = "" +
 	"rangeBytes\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"range_load\x18\a \x01(\rH\x05R\trangeLoad\x88\x01\x01\x12\x17\n" +
-	"\x04hash\x18\b \x01(\rH\x06R\x04hash\x88\x01\x01B\t\n" +
+	"\x04hash\x18\b \x01(\rH\x06R\x04hash\x88\x01\x01\x12<\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x1c.dc.command.v1.SetSafeguardsR\n" +
+	"safeguardsB\t\n" +
 	"\a_ttl_msB\r\n" +
 	"\v_history_msB\v\n" +
 	"\t_versionsB\a\n" +
@@ -4051,14 +4121,17 @@ const file_kv_proto_rawDesc = "" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"4\n" +
 	"\x06KVJoin\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\x04R\x05group\"\xb5\x01\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"\xf0\x01\n" +
 	"\x06KVTell\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\x04R\x04home\x12\x18\n" +
 	"\aedition\x18\x03 \x01(\x04R\aedition\x125\n" +
 	"\bsettings\x18\x04 \x01(\v2\x19.dc.command.v1.KVSetTableR\bsettings\x12\x16\n" +
 	"\x06hashed\x18\x05 \x01(\bR\x06hashed\x12\x18\n" +
-	"\adropped\x18\x06 \x01(\bR\adropped\"8\n" +
+	"\adropped\x18\x06 \x01(\bR\adropped\x129\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
+	"safeguards\"8\n" +
 	"\x06KVTold\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x18\n" +
 	"\aedition\x18\x02 \x01(\x04R\aedition\"\x80\x02\n" +
@@ -4154,7 +4227,7 @@ const file_kv_proto_rawDesc = "" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
-	"\aemptied\x18\f \x01(\bR\aemptied\"\x94\x05\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\"\xf5\x05\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -4186,7 +4259,11 @@ const file_kv_proto_rawDesc = "" +
 	"\aleaving\x18\x17 \x01(\bR\aleaving\x12\x18\n" +
 	"\atouches\x18\x18 \x01(\x04R\atouches\x12\x18\n" +
 	"\aintents\x18\x19 \x01(\rR\aintents\x12\x16\n" +
-	"\x06cursor\x18\x1a \x01(\fR\x06cursor\"\xb6\x03\n" +
+	"\x06cursor\x18\x1a \x01(\fR\x06cursor\x129\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
+	"safeguards\x12$\n" +
+	"\x0ebytes_at_quota\x18G \x01(\x04R\fbytesAtQuota\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -4242,51 +4319,54 @@ func file_kv_proto_rawDescGZIP() []byte {
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kv_proto_goTypes = []any{
-	(KVHow)(0),           // 0: dc.command.v1.KVHow
-	(KVMoveStep_Step)(0), // 1: dc.command.v1.KVMoveStep.Step
-	(KVRange_State)(0),   // 2: dc.command.v1.KVRange.State
-	(*KVCommand)(nil),    // 3: dc.command.v1.KVCommand
-	(*KVOwner)(nil),      // 4: dc.command.v1.KVOwner
-	(*KVCaller)(nil),     // 5: dc.command.v1.KVCaller
-	(*KVPut)(nil),        // 6: dc.command.v1.KVPut
-	(*KVPuts)(nil),       // 7: dc.command.v1.KVPuts
-	(*KVRemove)(nil),     // 8: dc.command.v1.KVRemove
-	(*KVMkdir)(nil),      // 9: dc.command.v1.KVMkdir
-	(*KVRename)(nil),     // 10: dc.command.v1.KVRename
-	(*KVSetAttr)(nil),    // 11: dc.command.v1.KVSetAttr
-	(*KVSetTable)(nil),   // 12: dc.command.v1.KVSetTable
-	(*KVExpire)(nil),     // 13: dc.command.v1.KVExpire
-	(*KVCondition)(nil),  // 14: dc.command.v1.KVCondition
-	(*KVAction)(nil),     // 15: dc.command.v1.KVAction
-	(*KVTxn)(nil),        // 16: dc.command.v1.KVTxn
-	(*KVTxns)(nil),       // 17: dc.command.v1.KVTxns
-	(*KVRead)(nil),       // 18: dc.command.v1.KVRead
-	(*KVPair)(nil),       // 19: dc.command.v1.KVPair
-	(*KVLoad)(nil),       // 20: dc.command.v1.KVLoad
-	(*KVDrop)(nil),       // 21: dc.command.v1.KVDrop
-	(*KVSweep)(nil),      // 22: dc.command.v1.KVSweep
-	(*KVSplit)(nil),      // 23: dc.command.v1.KVSplit
-	(*KVMerge)(nil),      // 24: dc.command.v1.KVMerge
-	(*KVAdvance)(nil),    // 25: dc.command.v1.KVAdvance
-	(*KVHolders)(nil),    // 26: dc.command.v1.KVHolders
-	(*KVJoin)(nil),       // 27: dc.command.v1.KVJoin
-	(*KVTell)(nil),       // 28: dc.command.v1.KVTell
-	(*KVTold)(nil),       // 29: dc.command.v1.KVTold
-	(*KVMove)(nil),       // 30: dc.command.v1.KVMove
-	(*KVMoveStep)(nil),   // 31: dc.command.v1.KVMoveStep
-	(*KVRecord)(nil),     // 32: dc.command.v1.KVRecord
-	(*KVFence)(nil),      // 33: dc.command.v1.KVFence
-	(*KVPurge)(nil),      // 34: dc.command.v1.KVPurge
-	(*KVLend)(nil),       // 35: dc.command.v1.KVLend
-	(*KVLand)(nil),       // 36: dc.command.v1.KVLand
-	(*KVReceipt)(nil),    // 37: dc.command.v1.KVReceipt
-	(*KVSettle)(nil),     // 38: dc.command.v1.KVSettle
-	(*KVResult)(nil),     // 39: dc.command.v1.KVResult
-	(*KVRow)(nil),        // 40: dc.command.v1.KVRow
-	(*KVTable)(nil),      // 41: dc.command.v1.KVTable
-	(*KVRange)(nil),      // 42: dc.command.v1.KVRange
-	(*KVState)(nil),      // 43: dc.command.v1.KVState
-	(*Refusal)(nil),      // 44: dc.command.v1.Refusal
+	(KVHow)(0),            // 0: dc.command.v1.KVHow
+	(KVMoveStep_Step)(0),  // 1: dc.command.v1.KVMoveStep.Step
+	(KVRange_State)(0),    // 2: dc.command.v1.KVRange.State
+	(*KVCommand)(nil),     // 3: dc.command.v1.KVCommand
+	(*KVOwner)(nil),       // 4: dc.command.v1.KVOwner
+	(*KVCaller)(nil),      // 5: dc.command.v1.KVCaller
+	(*KVPut)(nil),         // 6: dc.command.v1.KVPut
+	(*KVPuts)(nil),        // 7: dc.command.v1.KVPuts
+	(*KVRemove)(nil),      // 8: dc.command.v1.KVRemove
+	(*KVMkdir)(nil),       // 9: dc.command.v1.KVMkdir
+	(*KVRename)(nil),      // 10: dc.command.v1.KVRename
+	(*KVSetAttr)(nil),     // 11: dc.command.v1.KVSetAttr
+	(*KVSetTable)(nil),    // 12: dc.command.v1.KVSetTable
+	(*KVExpire)(nil),      // 13: dc.command.v1.KVExpire
+	(*KVCondition)(nil),   // 14: dc.command.v1.KVCondition
+	(*KVAction)(nil),      // 15: dc.command.v1.KVAction
+	(*KVTxn)(nil),         // 16: dc.command.v1.KVTxn
+	(*KVTxns)(nil),        // 17: dc.command.v1.KVTxns
+	(*KVRead)(nil),        // 18: dc.command.v1.KVRead
+	(*KVPair)(nil),        // 19: dc.command.v1.KVPair
+	(*KVLoad)(nil),        // 20: dc.command.v1.KVLoad
+	(*KVDrop)(nil),        // 21: dc.command.v1.KVDrop
+	(*KVSweep)(nil),       // 22: dc.command.v1.KVSweep
+	(*KVSplit)(nil),       // 23: dc.command.v1.KVSplit
+	(*KVMerge)(nil),       // 24: dc.command.v1.KVMerge
+	(*KVAdvance)(nil),     // 25: dc.command.v1.KVAdvance
+	(*KVHolders)(nil),     // 26: dc.command.v1.KVHolders
+	(*KVJoin)(nil),        // 27: dc.command.v1.KVJoin
+	(*KVTell)(nil),        // 28: dc.command.v1.KVTell
+	(*KVTold)(nil),        // 29: dc.command.v1.KVTold
+	(*KVMove)(nil),        // 30: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),    // 31: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),      // 32: dc.command.v1.KVRecord
+	(*KVFence)(nil),       // 33: dc.command.v1.KVFence
+	(*KVPurge)(nil),       // 34: dc.command.v1.KVPurge
+	(*KVLend)(nil),        // 35: dc.command.v1.KVLend
+	(*KVLand)(nil),        // 36: dc.command.v1.KVLand
+	(*KVReceipt)(nil),     // 37: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),      // 38: dc.command.v1.KVSettle
+	(*KVResult)(nil),      // 39: dc.command.v1.KVResult
+	(*KVRow)(nil),         // 40: dc.command.v1.KVRow
+	(*KVTable)(nil),       // 41: dc.command.v1.KVTable
+	(*KVRange)(nil),       // 42: dc.command.v1.KVRange
+	(*KVState)(nil),       // 43: dc.command.v1.KVState
+	(*EndTrash)(nil),      // 44: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil), // 45: dc.command.v1.SetSafeguards
+	(*Refusal)(nil),       // 46: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 47: dc.command.v1.Safeguards
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -4314,47 +4394,51 @@ var file_kv_proto_depIdxs = []int32{
 	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
 	17, // 23: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
 	26, // 24: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	4,  // 25: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 26: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 27: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 28: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 29: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	14, // 30: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 31: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 32: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 33: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 34: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	44, // 35: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 36: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 37: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 38: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 39: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 40: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 41: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 42: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	42, // 43: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 44: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 45: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 46: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 47: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 48: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 49: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 50: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	40, // 51: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 52: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	40, // 53: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 54: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 55: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 56: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	39, // 57: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 58: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	44, // 59: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	2,  // 60: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	44, // 25: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	4,  // 26: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 27: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 28: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 29: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 30: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	45, // 31: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	14, // 32: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 33: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 34: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 35: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 36: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	46, // 37: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 38: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 39: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 40: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 41: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 42: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 43: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 44: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	47, // 45: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	42, // 46: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 47: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 48: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 49: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 50: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 51: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 52: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 53: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	40, // 54: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 55: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	40, // 56: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 57: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 58: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 59: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	39, // 60: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 61: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	46, // 62: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	47, // 63: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	2,  // 64: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	65, // [65:65] is the sub-list for method output_type
+	65, // [65:65] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -4389,6 +4473,7 @@ func file_kv_proto_init() {
 		(*KVCommand_Settle)(nil),
 		(*KVCommand_Txns)(nil),
 		(*KVCommand_Holders)(nil),
+		(*KVCommand_EndTrash)(nil),
 	}
 	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[9].OneofWrappers = []any{}

@@ -150,6 +150,9 @@ type MetaCommand struct {
 	//	*MetaCommand_ChangeAuth
 	//	*MetaCommand_Login
 	//	*MetaCommand_PutSecret
+	//	*MetaCommand_EnterTrash
+	//	*MetaCommand_LeaveTrash
+	//	*MetaCommand_LeftTrash
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -379,6 +382,33 @@ func (x *MetaCommand) GetPutSecret() *MetaPutSecret {
 	return nil
 }
 
+func (x *MetaCommand) GetEnterTrash() *MetaEnterTrash {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_EnterTrash); ok {
+			return x.EnterTrash
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetLeaveTrash() *MetaLeaveTrash {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_LeaveTrash); ok {
+			return x.LeaveTrash
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetLeftTrash() *MetaLeftTrash {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_LeftTrash); ok {
+			return x.LeftTrash
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -463,6 +493,18 @@ type MetaCommand_PutSecret struct {
 	PutSecret *MetaPutSecret `protobuf:"bytes,52,opt,name=put_secret,json=putSecret,proto3,oneof"`
 }
 
+type MetaCommand_EnterTrash struct {
+	EnterTrash *MetaEnterTrash `protobuf:"bytes,60,opt,name=enter_trash,json=enterTrash,proto3,oneof"` // since 0.12.0, like the next two
+}
+
+type MetaCommand_LeaveTrash struct {
+	LeaveTrash *MetaLeaveTrash `protobuf:"bytes,61,opt,name=leave_trash,json=leaveTrash,proto3,oneof"`
+}
+
+type MetaCommand_LeftTrash struct {
+	LeftTrash *MetaLeftTrash `protobuf:"bytes,62,opt,name=left_trash,json=leftTrash,proto3,oneof"`
+}
+
 func (*MetaCommand_RecordKey) isMetaCommand_Op() {}
 
 func (*MetaCommand_BeginRotation) isMetaCommand_Op() {}
@@ -502,6 +544,12 @@ func (*MetaCommand_ChangeAuth) isMetaCommand_Op() {}
 func (*MetaCommand_Login) isMetaCommand_Op() {}
 
 func (*MetaCommand_PutSecret) isMetaCommand_Op() {}
+
+func (*MetaCommand_EnterTrash) isMetaCommand_Op() {}
+
+func (*MetaCommand_LeaveTrash) isMetaCommand_Op() {}
+
+func (*MetaCommand_LeftTrash) isMetaCommand_Op() {}
 
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
 type MetaInit struct {
@@ -2160,6 +2208,8 @@ type MetaDescriptor struct {
 	Uid           uint32                 `protobuf:"varint,7,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,8,opt,name=gid,proto3" json:"gid,omitempty"`
 	Mode          uint32                 `protobuf:"varint,9,opt,name=mode,proto3" json:"mode,omitempty"`
+	Drops         uint64                 `protobuf:"varint,60,opt,name=drops,proto3" json:"drops,omitempty"` // see Safeguards
+	Trash         *MetaTrash             `protobuf:"bytes,61,opt,name=trash,proto3" json:"trash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2257,6 +2307,328 @@ func (x *MetaDescriptor) GetMode() uint32 {
 	return 0
 }
 
+func (x *MetaDescriptor) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *MetaDescriptor) GetTrash() *MetaTrash {
+	if x != nil {
+		return x.Trash
+	}
+	return nil
+}
+
+// MetaTrash says that a descriptor is in the trash, or that its home has yet to hear that it has left.
+type MetaTrash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Entry         string                 `protobuf:"bytes,1,opt,name=entry,proto3" json:"entry,omitempty"` // its name there; empty once it has left, to be restored or, if it is dropping, deleted
+	TrashedMs     int64                  `protobuf:"varint,2,opt,name=trashed_ms,json=trashedMs,proto3" json:"trashed_ms,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,3,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Groups        []uint64               `protobuf:"varint,4,rep,packed,name=groups,proto3" json:"groups,omitempty"` // that store it
+	Renamed       bool                   `protobuf:"varint,5,opt,name=renamed,proto3" json:"renamed,omitempty"`      // it is restored under another name
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaTrash) Reset() {
+	*x = MetaTrash{}
+	mi := &file_meta_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaTrash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaTrash) ProtoMessage() {}
+
+func (x *MetaTrash) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaTrash.ProtoReflect.Descriptor instead.
+func (*MetaTrash) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *MetaTrash) GetEntry() string {
+	if x != nil {
+		return x.Entry
+	}
+	return ""
+}
+
+func (x *MetaTrash) GetTrashedMs() int64 {
+	if x != nil {
+		return x.TrashedMs
+	}
+	return 0
+}
+
+func (x *MetaTrash) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *MetaTrash) GetGroups() []uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *MetaTrash) GetRenamed() bool {
+	if x != nil {
+		return x.Renamed
+	}
+	return false
+}
+
+// MetaEnterTrash reports that a home has put a table or topic into the trash. It may be repeated.
+type MetaEnterTrash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Drops         uint64                 `protobuf:"varint,3,opt,name=drops,proto3" json:"drops,omitempty"`
+	TrashedMs     int64                  `protobuf:"varint,4,opt,name=trashed_ms,json=trashedMs,proto3" json:"trashed_ms,omitempty"`
+	KeepMs        int64                  `protobuf:"varint,5,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	Groups        []uint64               `protobuf:"varint,6,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaEnterTrash) Reset() {
+	*x = MetaEnterTrash{}
+	mi := &file_meta_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaEnterTrash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaEnterTrash) ProtoMessage() {}
+
+func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaEnterTrash.ProtoReflect.Descriptor instead.
+func (*MetaEnterTrash) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *MetaEnterTrash) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetaEnterTrash) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaEnterTrash) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *MetaEnterTrash) GetTrashedMs() int64 {
+	if x != nil {
+		return x.TrashedMs
+	}
+	return 0
+}
+
+func (x *MetaEnterTrash) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *MetaEnterTrash) GetGroups() []uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// MetaLeaveTrash decides that a table or topic is restored or deleted.
+type MetaLeaveTrash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Drops         uint64                 `protobuf:"varint,3,opt,name=drops,proto3" json:"drops,omitempty"`
+	RestoreAs     string                 `protobuf:"bytes,4,opt,name=restore_as,json=restoreAs,proto3" json:"restore_as,omitempty"` // empty: it is deleted
+	CallerUid     uint32                 `protobuf:"varint,5,opt,name=caller_uid,json=callerUid,proto3" json:"caller_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaLeaveTrash) Reset() {
+	*x = MetaLeaveTrash{}
+	mi := &file_meta_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaLeaveTrash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaLeaveTrash) ProtoMessage() {}
+
+func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaLeaveTrash.ProtoReflect.Descriptor instead.
+func (*MetaLeaveTrash) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *MetaLeaveTrash) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetaLeaveTrash) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaLeaveTrash) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *MetaLeaveTrash) GetRestoreAs() string {
+	if x != nil {
+		return x.RestoreAs
+	}
+	return ""
+}
+
+func (x *MetaLeaveTrash) GetCallerUid() uint32 {
+	if x != nil {
+		return x.CallerUid
+	}
+	return 0
+}
+
+// MetaLeftTrash notes that the home has heard the decision.
+type MetaLeftTrash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Drops         uint64                 `protobuf:"varint,3,opt,name=drops,proto3" json:"drops,omitempty"`
+	InUse         bool                   `protobuf:"varint,4,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"` // the home has refused to delete it, because meta has lost a restore
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaLeftTrash) Reset() {
+	*x = MetaLeftTrash{}
+	mi := &file_meta_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaLeftTrash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaLeftTrash) ProtoMessage() {}
+
+func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaLeftTrash.ProtoReflect.Descriptor instead.
+func (*MetaLeftTrash) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *MetaLeftTrash) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetaLeftTrash) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaLeftTrash) GetDrops() uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return 0
+}
+
+func (x *MetaLeftTrash) GetInUse() bool {
+	if x != nil {
+		return x.InUse
+	}
+	return false
+}
+
 // MetaAuth is the cluster's mode and policy.
 type MetaAuth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2270,7 +2642,7 @@ type MetaAuth struct {
 
 func (x *MetaAuth) Reset() {
 	*x = MetaAuth{}
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2654,7 @@ func (x *MetaAuth) String() string {
 func (*MetaAuth) ProtoMessage() {}
 
 func (x *MetaAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2667,7 @@ func (x *MetaAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuth.ProtoReflect.Descriptor instead.
 func (*MetaAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{24}
+	return file_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaAuth) GetVersion() uint64 {
@@ -2342,7 +2714,7 @@ type MetaUser struct {
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2726,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2739,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{25}
+	return file_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaUser) GetName() string {
@@ -2430,7 +2802,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2442,7 +2814,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2455,7 +2827,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{26}
+	return file_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -2487,7 +2859,7 @@ type MetaChangeAuth struct {
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2871,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2884,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{27}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -2575,7 +2947,7 @@ type MetaLogin struct {
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2959,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2972,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{28}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -2678,7 +3050,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +3062,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +3075,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{29}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -2741,7 +3113,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +3125,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +3138,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -2816,7 +3188,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +3200,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +3213,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -2870,8 +3242,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xa8\n" +
-	"\n" +
+	"meta.proto\x12\rdc.command.v1\"\xeb\v\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
 	"\n" +
@@ -2899,7 +3270,13 @@ const file_meta_proto_rawDesc = "" +
 	"changeAuth\x120\n" +
 	"\x05login\x183 \x01(\v2\x18.dc.command.v1.MetaLoginH\x00R\x05login\x12=\n" +
 	"\n" +
-	"put_secret\x184 \x01(\v2\x1c.dc.command.v1.MetaPutSecretH\x00R\tputSecretB\x04\n" +
+	"put_secret\x184 \x01(\v2\x1c.dc.command.v1.MetaPutSecretH\x00R\tputSecret\x12@\n" +
+	"\venter_trash\x18< \x01(\v2\x1d.dc.command.v1.MetaEnterTrashH\x00R\n" +
+	"enterTrash\x12@\n" +
+	"\vleave_trash\x18= \x01(\v2\x1d.dc.command.v1.MetaLeaveTrashH\x00R\n" +
+	"leaveTrash\x12=\n" +
+	"\n" +
+	"left_trash\x18> \x01(\v2\x1c.dc.command.v1.MetaLeftTrashH\x00R\tleftTrashB\x04\n" +
 	"\x02op\"\xfe\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
@@ -3071,7 +3448,7 @@ const file_meta_proto_rawDesc = "" +
 	"\aversion\x18\a \x01(\x04R\aversion\x12\x16\n" +
 	"\x06pinned\x18\b \x01(\bR\x06pinned\x12\x16\n" +
 	"\x06prefer\x18\t \x01(\x04R\x06prefer\x12\x16\n" +
-	"\x06format\x18\x14 \x01(\tR\x06format\"\xd1\x01\n" +
+	"\x06format\x18\x14 \x01(\tR\x06format\"\x97\x02\n" +
 	"\x0eMetaDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -3082,7 +3459,38 @@ const file_meta_proto_rawDesc = "" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x10\n" +
 	"\x03uid\x18\a \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\b \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\t \x01(\rR\x04mode\"r\n" +
+	"\x04mode\x18\t \x01(\rR\x04mode\x12\x14\n" +
+	"\x05drops\x18< \x01(\x04R\x05drops\x12.\n" +
+	"\x05trash\x18= \x01(\v2\x18.dc.command.v1.MetaTrashR\x05trash\"\x91\x01\n" +
+	"\tMetaTrash\x12\x14\n" +
+	"\x05entry\x18\x01 \x01(\tR\x05entry\x12\x1d\n" +
+	"\n" +
+	"trashed_ms\x18\x02 \x01(\x03R\ttrashedMs\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x03 \x01(\x03R\texpiresMs\x12\x16\n" +
+	"\x06groups\x18\x04 \x03(\x04R\x06groups\x12\x18\n" +
+	"\arenamed\x18\x05 \x01(\bR\arenamed\"\x9a\x01\n" +
+	"\x0eMetaEnterTrash\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x1d\n" +
+	"\n" +
+	"trashed_ms\x18\x04 \x01(\x03R\ttrashedMs\x12\x17\n" +
+	"\akeep_ms\x18\x05 \x01(\x03R\x06keepMs\x12\x16\n" +
+	"\x06groups\x18\x06 \x03(\x04R\x06groups\"\x88\x01\n" +
+	"\x0eMetaLeaveTrash\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x1d\n" +
+	"\n" +
+	"restore_as\x18\x04 \x01(\tR\trestoreAs\x12\x1d\n" +
+	"\n" +
+	"caller_uid\x18\x05 \x01(\rR\tcallerUid\"`\n" +
+	"\rMetaLeftTrash\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x15\n" +
+	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"r\n" +
 	"\bMetaAuth\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
@@ -3152,7 +3560,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
@@ -3180,19 +3588,23 @@ var file_meta_proto_goTypes = []any{
 	(*MetaToken)(nil),            // 23: dc.command.v1.MetaToken
 	(*MetaGroup)(nil),            // 24: dc.command.v1.MetaGroup
 	(*MetaDescriptor)(nil),       // 25: dc.command.v1.MetaDescriptor
-	(*MetaAuth)(nil),             // 26: dc.command.v1.MetaAuth
-	(*MetaUser)(nil),             // 27: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 28: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 29: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 30: dc.command.v1.MetaLogin
-	(*MetaSecretKey)(nil),        // 31: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 32: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 33: dc.command.v1.MetaPutSecret
-	nil,                          // 34: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 35: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 36: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 37: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 38: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaTrash)(nil),            // 26: dc.command.v1.MetaTrash
+	(*MetaEnterTrash)(nil),       // 27: dc.command.v1.MetaEnterTrash
+	(*MetaLeaveTrash)(nil),       // 28: dc.command.v1.MetaLeaveTrash
+	(*MetaLeftTrash)(nil),        // 29: dc.command.v1.MetaLeftTrash
+	(*MetaAuth)(nil),             // 30: dc.command.v1.MetaAuth
+	(*MetaUser)(nil),             // 31: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 32: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 33: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 34: dc.command.v1.MetaLogin
+	(*MetaSecretKey)(nil),        // 35: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 36: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 37: dc.command.v1.MetaPutSecret
+	nil,                          // 38: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 39: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 40: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 41: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 42: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
 	10, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
@@ -3212,34 +3624,38 @@ var file_meta_proto_depIdxs = []int32{
 	24, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
 	18, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
 	4,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	29, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	30, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	33, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
-	22, // 20: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	24, // 21: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	29, // 22: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	34, // 23: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	35, // 24: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	36, // 25: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	22, // 26: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	24, // 27: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	25, // 28: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	21, // 29: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	31, // 30: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
-	0,  // 31: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
-	1,  // 32: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	37, // 33: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	38, // 34: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
-	26, // 35: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	27, // 36: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	28, // 37: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	32, // 38: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	31, // 39: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	33, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	34, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	37, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	27, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
+	28, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
+	29, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
+	22, // 23: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	24, // 24: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	33, // 25: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	38, // 26: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	39, // 27: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	40, // 28: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	22, // 29: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	24, // 30: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	25, // 31: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	21, // 32: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	35, // 33: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	0,  // 34: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 35: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	41, // 36: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	42, // 37: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	26, // 38: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
+	30, // 39: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	31, // 40: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	32, // 41: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	36, // 42: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	35, // 43: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -3268,18 +3684,21 @@ func file_meta_proto_init() {
 		(*MetaCommand_ChangeAuth)(nil),
 		(*MetaCommand_Login)(nil),
 		(*MetaCommand_PutSecret)(nil),
+		(*MetaCommand_EnterTrash)(nil),
+		(*MetaCommand_LeaveTrash)(nil),
+		(*MetaCommand_LeftTrash)(nil),
 	}
 	file_meta_proto_msgTypes[6].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[11].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[16].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[25].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[29].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -46,7 +46,10 @@ type TopicCommand struct {
 	//	*TopicCommand_Tick
 	//	*TopicCommand_Sweep
 	//	*TopicCommand_Upgrade
+	//	*TopicCommand_EndTrash
+	//	*TopicCommand_Safeguards
 	Op            isTopicCommand_Op `protobuf_oneof:"op"`
+	Quotas        []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"` // of a publish; set by the leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -235,6 +238,31 @@ func (x *TopicCommand) GetUpgrade() bool {
 	return false
 }
 
+func (x *TopicCommand) GetEndTrash() *EndTrash {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_EndTrash); ok {
+			return x.EndTrash
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetSafeguards() *SetSafeguards {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Safeguards); ok {
+			return x.Safeguards
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetQuotas() []*TopicQuota {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
 type isTopicCommand_Op interface {
 	isTopicCommand_Op()
 }
@@ -295,6 +323,14 @@ type TopicCommand_Upgrade struct {
 	Upgrade bool `protobuf:"varint,28,opt,name=upgrade,proto3,oneof"` // converts some of the rows of version 1
 }
 
+type TopicCommand_EndTrash struct {
+	EndTrash *EndTrash `protobuf:"bytes,60,opt,name=end_trash,json=endTrash,proto3,oneof"` // format 0.12, like the next
+}
+
+type TopicCommand_Safeguards struct {
+	Safeguards *SetSafeguards `protobuf:"bytes,70,opt,name=safeguards,proto3,oneof"`
+}
+
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
 
 func (*TopicCommand_Set) isTopicCommand_Op() {}
@@ -323,6 +359,71 @@ func (*TopicCommand_Sweep) isTopicCommand_Op() {}
 
 func (*TopicCommand_Upgrade) isTopicCommand_Op() {}
 
+func (*TopicCommand_EndTrash) isTopicCommand_Op() {}
+
+func (*TopicCommand_Safeguards) isTopicCommand_Op() {}
+
+// TopicQuota is what the leader has found out about a topic that has a quota and partitions in other groups.
+type TopicQuota struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Topic          uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	QuotaBytes     uint64                 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	ElsewhereBytes uint64                 `protobuf:"varint,3,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *TopicQuota) Reset() {
+	*x = TopicQuota{}
+	mi := &file_topic_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicQuota) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicQuota) ProtoMessage() {}
+
+func (x *TopicQuota) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicQuota.ProtoReflect.Descriptor instead.
+func (*TopicQuota) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicQuota) GetTopic() uint64 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *TopicQuota) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *TopicQuota) GetElsewhereBytes() uint64 {
+	if x != nil {
+		return x.ElsewhereBytes
+	}
+	return 0
+}
+
 type TopicResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For each part of a publish: the offset of its first message, or a negative number (topic.Forwarded, Delayed, Duplicate).
@@ -335,7 +436,7 @@ type TopicResult struct {
 
 func (x *TopicResult) Reset() {
 	*x = TopicResult{}
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +448,7 @@ func (x *TopicResult) String() string {
 func (*TopicResult) ProtoMessage() {}
 
 func (x *TopicResult) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +461,7 @@ func (x *TopicResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
 func (*TopicResult) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{1}
+	return file_topic_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *TopicResult) GetOffsets() []int64 {
@@ -395,7 +496,7 @@ type TopicTicket struct {
 
 func (x *TopicTicket) Reset() {
 	*x = TopicTicket{}
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -407,7 +508,7 @@ func (x *TopicTicket) String() string {
 func (*TopicTicket) ProtoMessage() {}
 
 func (x *TopicTicket) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -420,7 +521,7 @@ func (x *TopicTicket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTicket.ProtoReflect.Descriptor instead.
 func (*TopicTicket) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{2}
+	return file_topic_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TopicTicket) GetGroup() uint64 {
@@ -448,7 +549,7 @@ type TopicPublish struct {
 
 func (x *TopicPublish) Reset() {
 	*x = TopicPublish{}
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +561,7 @@ func (x *TopicPublish) String() string {
 func (*TopicPublish) ProtoMessage() {}
 
 func (x *TopicPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +574,7 @@ func (x *TopicPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPublish.ProtoReflect.Descriptor instead.
 func (*TopicPublish) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{3}
+	return file_topic_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TopicPublish) GetSettingsVersion() uint64 {
@@ -503,13 +604,14 @@ type TopicPart struct {
 	Producer      []byte                 `protobuf:"bytes,8,opt,name=producer,proto3" json:"producer,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,9,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Sequence      uint64                 `protobuf:"varint,10,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	CountedBytes  uint64                 `protobuf:"varint,70,opt,name=counted_bytes,json=countedBytes,proto3" json:"counted_bytes,omitempty"` // of a stored delayed part: its share of TopicState.delayed_bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicPart) Reset() {
 	*x = TopicPart{}
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +623,7 @@ func (x *TopicPart) String() string {
 func (*TopicPart) ProtoMessage() {}
 
 func (x *TopicPart) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +636,7 @@ func (x *TopicPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPart.ProtoReflect.Descriptor instead.
 func (*TopicPart) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{4}
+	return file_topic_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TopicPart) GetTopic() uint64 {
@@ -607,6 +709,13 @@ func (x *TopicPart) GetSequence() uint64 {
 	return 0
 }
 
+func (x *TopicPart) GetCountedBytes() uint64 {
+	if x != nil {
+		return x.CountedBytes
+	}
+	return 0
+}
+
 // TopicSettings is what a topic is set to; each group with a partition of it has a copy.
 type TopicSettings struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -621,13 +730,14 @@ type TopicSettings struct {
 	SegmentBytes     uint64                 `protobuf:"varint,9,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`              // 0: dc.TopicSegmentBytes
 	TemporaryMs      uint64                 `protobuf:"varint,10,opt,name=temporary_ms,json=temporaryMs,proto3" json:"temporary_ms,omitempty"`                // dropped so long after the settings last changed; 0: never
 	HoldUnterminated bool                   `protobuf:"varint,11,opt,name=hold_unterminated,json=holdUnterminated,proto3" json:"hold_unterminated,omitempty"` // a line without a newline waits for its end or the close; needs the format of 0.12
+	Safeguards       *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`                                      // a client's TopicSet leaves them as they are
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TopicSettings) Reset() {
 	*x = TopicSettings{}
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -639,7 +749,7 @@ func (x *TopicSettings) String() string {
 func (*TopicSettings) ProtoMessage() {}
 
 func (x *TopicSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -652,7 +762,7 @@ func (x *TopicSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettings.ProtoReflect.Descriptor instead.
 func (*TopicSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{5}
+	return file_topic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TopicSettings) GetVersion() uint64 {
@@ -732,19 +842,27 @@ func (x *TopicSettings) GetHoldUnterminated() bool {
 	return false
 }
 
+func (x *TopicSettings) GetSafeguards() *Safeguards {
+	if x != nil {
+		return x.Safeguards
+	}
+	return nil
+}
+
 // TopicState is the record of a topic.
 type TopicState struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Settings       *TopicSettings         `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
 	ChangedMs      uint64                 `protobuf:"varint,2,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
 	ConsumerGroups uint64                 `protobuf:"varint,3,opt,name=consumer_groups,json=consumerGroups,proto3" json:"consumer_groups,omitempty"`
+	DelayedBytes   uint64                 `protobuf:"varint,70,opt,name=delayed_bytes,json=delayedBytes,proto3" json:"delayed_bytes,omitempty"` // of the messages in this group that were published under a quota and are not due
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TopicState) Reset() {
 	*x = TopicState{}
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -756,7 +874,7 @@ func (x *TopicState) String() string {
 func (*TopicState) ProtoMessage() {}
 
 func (x *TopicState) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -769,7 +887,7 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{6}
+	return file_topic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TopicState) GetSettings() *TopicSettings {
@@ -793,6 +911,13 @@ func (x *TopicState) GetConsumerGroups() uint64 {
 	return 0
 }
 
+func (x *TopicState) GetDelayedBytes() uint64 {
+	if x != nil {
+		return x.DelayedBytes
+	}
+	return 0
+}
+
 // TopicSet replaces the settings of the version before.
 type TopicSet struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -804,7 +929,7 @@ type TopicSet struct {
 
 func (x *TopicSet) Reset() {
 	*x = TopicSet{}
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +941,7 @@ func (x *TopicSet) String() string {
 func (*TopicSet) ProtoMessage() {}
 
 func (x *TopicSet) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +954,7 @@ func (x *TopicSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSet.ProtoReflect.Descriptor instead.
 func (*TopicSet) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{7}
+	return file_topic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicSet) GetSettings() *TopicSettings {
@@ -855,7 +980,7 @@ type TopicDrop struct {
 
 func (x *TopicDrop) Reset() {
 	*x = TopicDrop{}
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +992,7 @@ func (x *TopicDrop) String() string {
 func (*TopicDrop) ProtoMessage() {}
 
 func (x *TopicDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +1005,7 @@ func (x *TopicDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
 func (*TopicDrop) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{8}
+	return file_topic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TopicDrop) GetOnlyIfEmpty() bool {
@@ -902,7 +1027,7 @@ type TopicPutGroup struct {
 
 func (x *TopicPutGroup) Reset() {
 	*x = TopicPutGroup{}
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1039,7 @@ func (x *TopicPutGroup) String() string {
 func (*TopicPutGroup) ProtoMessage() {}
 
 func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1052,7 @@ func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPutGroup.ProtoReflect.Descriptor instead.
 func (*TopicPutGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{9}
+	return file_topic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicPutGroup) GetName() string {
@@ -971,7 +1096,7 @@ type TopicGroupSettings struct {
 
 func (x *TopicGroupSettings) Reset() {
 	*x = TopicGroupSettings{}
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -983,7 +1108,7 @@ func (x *TopicGroupSettings) String() string {
 func (*TopicGroupSettings) ProtoMessage() {}
 
 func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -996,7 +1121,7 @@ func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupSettings.ProtoReflect.Descriptor instead.
 func (*TopicGroupSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{10}
+	return file_topic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicGroupSettings) GetVisibilityMs() uint64 {
@@ -1087,7 +1212,7 @@ type TopicSeek struct {
 
 func (x *TopicSeek) Reset() {
 	*x = TopicSeek{}
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1224,7 @@ func (x *TopicSeek) String() string {
 func (*TopicSeek) ProtoMessage() {}
 
 func (x *TopicSeek) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1237,7 @@ func (x *TopicSeek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSeek.ProtoReflect.Descriptor instead.
 func (*TopicSeek) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{11}
+	return file_topic_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TopicSeek) GetName() string {
@@ -1142,7 +1267,7 @@ type TopicGroup struct {
 
 func (x *TopicGroup) Reset() {
 	*x = TopicGroup{}
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1279,7 @@ func (x *TopicGroup) String() string {
 func (*TopicGroup) ProtoMessage() {}
 
 func (x *TopicGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1292,7 @@ func (x *TopicGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroup.ProtoReflect.Descriptor instead.
 func (*TopicGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{12}
+	return file_topic_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TopicGroup) GetId() uint64 {
@@ -1214,7 +1339,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1351,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1364,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{13}
+	return file_topic_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -1311,7 +1436,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1448,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1461,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{14}
+	return file_topic_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -1388,7 +1513,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1525,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1538,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -1464,7 +1589,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1476,7 +1601,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1489,7 +1614,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -1535,7 +1660,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1547,7 +1672,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,7 +1685,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -1617,7 +1742,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1754,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1767,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -1677,7 +1802,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1689,7 +1814,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1702,7 +1827,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -1734,7 +1859,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +1871,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +1884,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -1808,7 +1933,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\"\xdc\x05\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x87\a\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -1827,8 +1952,19 @@ const file_topic_proto_rawDesc = "" +
 	"\tdelivered\x18\x19 \x01(\v2\x1a.dc.command.v1.TopicTicketH\x00R\tdelivered\x12\x14\n" +
 	"\x04tick\x18\x1a \x01(\bH\x00R\x04tick\x12\x16\n" +
 	"\x05sweep\x18\x1b \x01(\x04H\x00R\x05sweep\x12\x1a\n" +
-	"\aupgrade\x18\x1c \x01(\bH\x00R\aupgradeB\x04\n" +
-	"\x02opJ\x04\b\x02\x10\r\"s\n" +
+	"\aupgrade\x18\x1c \x01(\bH\x00R\aupgrade\x126\n" +
+	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12>\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x1c.dc.command.v1.SetSafeguardsH\x00R\n" +
+	"safeguards\x121\n" +
+	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotasB\x04\n" +
+	"\x02opJ\x04\b\x02\x10\r\"l\n" +
+	"\n" +
+	"TopicQuota\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1f\n" +
+	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
+	"quotaBytes\x12'\n" +
+	"\x0felsewhere_bytes\x18\x03 \x01(\x04R\x0eelsewhereBytes\"s\n" +
 	"\vTopicResult\x12\x18\n" +
 	"\aoffsets\x18\x01 \x03(\x12R\aoffsets\x124\n" +
 	"\atickets\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicTicketR\atickets\x12\x14\n" +
@@ -1838,7 +1974,7 @@ const file_topic_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\"i\n" +
 	"\fTopicPublish\x12)\n" +
 	"\x10settings_version\x18\x01 \x01(\x04R\x0fsettingsVersion\x12.\n" +
-	"\x05parts\x18\x02 \x03(\v2\x18.dc.command.v1.TopicPartR\x05parts\"\xfb\x01\n" +
+	"\x05parts\x18\x02 \x03(\v2\x18.dc.command.v1.TopicPartR\x05parts\"\xa0\x02\n" +
 	"\tTopicPart\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x14\n" +
@@ -1850,7 +1986,8 @@ const file_topic_proto_rawDesc = "" +
 	"\bproducer\x18\b \x01(\fR\bproducer\x12\x14\n" +
 	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\bsequence\x18\n" +
-	" \x01(\x04R\bsequence\"\xea\x02\n" +
+	" \x01(\x04R\bsequence\x12#\n" +
+	"\rcounted_bytes\x18F \x01(\x04R\fcountedBytes\"\xa5\x03\n" +
 	"\rTopicSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12!\n" +
@@ -1864,13 +2001,17 @@ const file_topic_proto_rawDesc = "" +
 	"\rsegment_bytes\x18\t \x01(\x04R\fsegmentBytes\x12!\n" +
 	"\ftemporary_ms\x18\n" +
 	" \x01(\x04R\vtemporaryMs\x12+\n" +
-	"\x11hold_unterminated\x18\v \x01(\bR\x10holdUnterminated\"\x8e\x01\n" +
+	"\x11hold_unterminated\x18\v \x01(\bR\x10holdUnterminated\x129\n" +
+	"\n" +
+	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
+	"safeguards\"\xb3\x01\n" +
 	"\n" +
 	"TopicState\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
 	"\n" +
 	"changed_ms\x18\x02 \x01(\x04R\tchangedMs\x12'\n" +
-	"\x0fconsumer_groups\x18\x03 \x01(\x04R\x0econsumerGroups\"\x8b\x01\n" +
+	"\x0fconsumer_groups\x18\x03 \x01(\x04R\x0econsumerGroups\x12#\n" +
+	"\rdelayed_bytes\x18F \x01(\x04R\fdelayedBytes\"\x8b\x01\n" +
 	"\bTopicSet\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12E\n" +
 	"\x0fconsumer_groups\x18\x02 \x03(\v2\x1c.dc.command.v1.TopicPutGroupR\x0econsumerGroups\"/\n" +
@@ -1981,60 +2122,68 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
-	(*TopicResult)(nil),        // 1: dc.command.v1.TopicResult
-	(*TopicTicket)(nil),        // 2: dc.command.v1.TopicTicket
-	(*TopicPublish)(nil),       // 3: dc.command.v1.TopicPublish
-	(*TopicPart)(nil),          // 4: dc.command.v1.TopicPart
-	(*TopicSettings)(nil),      // 5: dc.command.v1.TopicSettings
-	(*TopicState)(nil),         // 6: dc.command.v1.TopicState
-	(*TopicSet)(nil),           // 7: dc.command.v1.TopicSet
-	(*TopicDrop)(nil),          // 8: dc.command.v1.TopicDrop
-	(*TopicPutGroup)(nil),      // 9: dc.command.v1.TopicPutGroup
-	(*TopicGroupSettings)(nil), // 10: dc.command.v1.TopicGroupSettings
-	(*TopicSeek)(nil),          // 11: dc.command.v1.TopicSeek
-	(*TopicGroup)(nil),         // 12: dc.command.v1.TopicGroup
-	(*TopicProgress)(nil),      // 13: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 14: dc.command.v1.TopicCursor
-	(*TopicDeal)(nil),          // 15: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 16: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 17: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 18: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 19: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 20: dc.command.v1.TopicGarbage
+	(*TopicQuota)(nil),         // 1: dc.command.v1.TopicQuota
+	(*TopicResult)(nil),        // 2: dc.command.v1.TopicResult
+	(*TopicTicket)(nil),        // 3: dc.command.v1.TopicTicket
+	(*TopicPublish)(nil),       // 4: dc.command.v1.TopicPublish
+	(*TopicPart)(nil),          // 5: dc.command.v1.TopicPart
+	(*TopicSettings)(nil),      // 6: dc.command.v1.TopicSettings
+	(*TopicState)(nil),         // 7: dc.command.v1.TopicState
+	(*TopicSet)(nil),           // 8: dc.command.v1.TopicSet
+	(*TopicDrop)(nil),          // 9: dc.command.v1.TopicDrop
+	(*TopicPutGroup)(nil),      // 10: dc.command.v1.TopicPutGroup
+	(*TopicGroupSettings)(nil), // 11: dc.command.v1.TopicGroupSettings
+	(*TopicSeek)(nil),          // 12: dc.command.v1.TopicSeek
+	(*TopicGroup)(nil),         // 13: dc.command.v1.TopicGroup
+	(*TopicProgress)(nil),      // 14: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 15: dc.command.v1.TopicCursor
+	(*TopicDeal)(nil),          // 16: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 17: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 18: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 19: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 20: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 21: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 22: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 23: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 24: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
-	3,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
-	7,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
-	8,  // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
-	9,  // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
-	11, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	15, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	16, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	17, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	19, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
-	2,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	2,  // 10: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	4,  // 11: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	5,  // 12: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	5,  // 13: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	9,  // 14: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	10, // 15: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	14, // 16: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	10, // 17: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	13, // 18: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	14, // 19: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	13, // 20: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	4,  // 21: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	18, // 22: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	2,  // 23: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	4,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
+	8,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
+	9,  // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
+	10, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
+	12, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
+	16, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	17, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	18, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	20, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	3,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
+	22, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	23, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	1,  // 12: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	3,  // 13: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	5,  // 14: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	24, // 15: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	6,  // 16: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	6,  // 17: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	10, // 18: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	11, // 19: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	15, // 20: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	11, // 21: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	14, // 22: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	15, // 23: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	14, // 24: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	5,  // 25: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	19, // 26: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	3,  // 27: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2042,6 +2191,7 @@ func file_topic_proto_init() {
 	if File_topic_proto != nil {
 		return
 	}
+	file_common_proto_init()
 	file_topic_proto_msgTypes[0].OneofWrappers = []any{
 		(*TopicCommand_Publish)(nil),
 		(*TopicCommand_Set)(nil),
@@ -2057,15 +2207,17 @@ func file_topic_proto_init() {
 		(*TopicCommand_Tick)(nil),
 		(*TopicCommand_Sweep)(nil),
 		(*TopicCommand_Upgrade)(nil),
+		(*TopicCommand_EndTrash)(nil),
+		(*TopicCommand_Safeguards)(nil),
 	}
-	file_topic_proto_msgTypes[10].OneofWrappers = []any{}
+	file_topic_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

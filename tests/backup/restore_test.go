@@ -33,6 +33,7 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 	old, lose := up(t)
 	release := prepare(old[0])
 	bank := startBank(t, old)
+	prepareHistory(old[0])
 	plain, encrypted := filepath.Join(t.TempDir(), "plain"), filepath.Join(t.TempDir(), "encrypted")
 	backups := []taken{take(bank, plain, "", "")}
 	if long {
@@ -66,6 +67,7 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 			}
 			audit(n, b.least, b.most)
 			checkJobs(n)
+			checkHistory(n)
 			checkLocksAndTopics(n, fence, ack)
 			before = checkNumbers(n, before)
 			n.await("dcctl data check --read")

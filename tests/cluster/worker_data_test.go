@@ -28,16 +28,20 @@ func init() {
 			"Data/Path", "Data/Tally", "Data/Make", "Data/Unlink", "Data/RemoveTree", "Data/Link", "Data/Rename",
 			"Data/SetAttr", "Data/SetXattr", "Data/RemoveXattr", "Data/Commit", "Data/Append", "Data/Clone",
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
-			"Data/Configure",
+			"Data/Configure", "Data/Changes",
+			"Data/TakeSnapshot", "Data/DropSnapshot", "Data/Snapshots", "Data/ReadSnapshot",
+			"Data/CloneTree",
 		},
 		whileBusy: {
+			"Data/Quota",
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
 			"Block/Have", "Block/Space",
 		},
 		asNode: {"Data/Lock", "Data/KeepLocks", "Data/AwaitRecall", "Data/Leases", "Data/Report"},
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
-			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors",
+			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
+			"Data/SnapshotStep",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},
@@ -49,6 +53,8 @@ func init() {
 	workerSuites["data"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerFiles(t, w)
 		f.reads()
+		f.clones()
+		f.snapshots()
 		f.changes()
 		f.jobsDir()
 		f.blockReads()
@@ -218,6 +224,23 @@ func (f *workerFiles) reads() {
 	f.as(f.w.daemon, "the daemon", "Data/Leases", &dcpb.DataLeasesRequest{Session: 7}, succeeds)
 }
 
+func (f *workerFiles) snapshots() {
+	for _, method := range []string{"Data/TakeSnapshot", "Data/Snapshots", "Data/DropSnapshot"} {
+		f.alice("her directory", method, &dcpb.DataSnapshotRequest{Ino: f.alices, Name: []byte("s")}, succeeds)
+		f.alice("a private directory", method, &dcpb.DataSnapshotRequest{Ino: f.bobs, Name: []byte("s")}, refused)
+		f.alice("a hidden snapshot", method, &dcpb.DataSnapshotRequest{Ino: f.alices, Name: []byte("/s")}, refused)
+	}
+	ctx := f.w.on(f.t, f.w.daemon)
+	s, err := f.d.TakeSnapshot(ctx, file.Snapshot{Root: file.Root, Name: "all"})
+	f.must(err)
+	for ino, want := range map[uint64]rpcOutcome{f.public: succeeds, f.private: refused, f.hidden: refused} {
+		f.alice("in a snapshot", "Data/ReadSnapshot", &dcpb.DataReadSnapshotRequest{
+			Snapshot: uint64(s.ID), Ino: ino, Op: dcpb.DataReadSnapshotRequest_OP_CONTENT,
+		}, want)
+	}
+	f.must(f.d.DropSnapshot(ctx, s.Root, s.Name))
+}
+
 func (f *workerFiles) changes() {
 	f.each("her file", f.writeRequests(f.own), succeeds)
 	f.each("a read-only file", f.writeRequests(f.public), refused)
@@ -236,18 +259,24 @@ func (f *workerFiles) changes() {
 		f.alice("a name", "Data/Link", &dcpb.DataLinkRequest{Ino: c.ino, Parent: f.alices, Name: a}, c.want)
 		f.alice("a name", "Data/Unlink", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: a}, c.want)
 		f.alice("a name", "Data/RemoveTree", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: b}, c.want)
+		f.alice("a directory", "Data/Changes", &dcpb.DataChangesRequest{Ino: c.dir}, c.want)
 		f.alice("a directory", "Data/Configure", &dcpb.DataConfigureRequest{Ino: c.dir}, c.want)
 		f.alice("a file", "Data/RemoveXattr", &dcpb.DataXattrRequest{Ino: c.ino, Name: []byte("user.b")}, c.want)
 	}
 }
 
-// jobsDir has root on the worker try the directory that only Stash may use for it.
+// jobsDir has root on the worker try the directory that only Stash may use for it, and that of the keys of S3.
 func (f *workerFiles) jobsDir() {
-	root, name, other := uint64(file.Root), []byte(file.JobsDir), []byte("data-moved")
+	f.reservedDir(file.JobsDir)
+	f.reservedDir(".dc-s3")
+}
+
+func (f *workerFiles) reservedDir(reserved string) {
+	root, name, other := uint64(file.Root), []byte(reserved), []byte("data-moved")
 	ctx := f.w.on(f.t, f.w.daemon)
-	dir, _, err := f.d.Make(ctx, file.Make{Dir: file.Root, Name: file.JobsDir, Mode: file.Dir | 0o700, Exclusive: true})
+	dir, _, err := f.d.Make(ctx, file.Make{Dir: file.Root, Name: reserved, Mode: file.Dir | 0o700, Exclusive: true})
 	if errors.Is(err, dc.Exists) {
-		dir, err = f.d.Lookup(ctx, file.Root, file.JobsDir)
+		dir, err = f.d.Lookup(ctx, file.Root, reserved)
 	}
 	f.must(err)
 	output := f.make(f.w.daemon, uint64(dir.Ino), "data-output", file.Regular|0o600)
@@ -259,9 +288,9 @@ func (f *workerFiles) jobsDir() {
 	requests["Data/Link"] = &dcpb.DataLinkRequest{Ino: output, Parent: root, Name: other}
 	requests["Data/Rename"] = &dcpb.DataRenameRequest{Parent: root, Name: name, NewParent: root, NewName: other}
 	for method, req := range requests {
-		f.as(f.w.admin, "the output of jobs", method, req, refused)
+		f.as(f.w.admin, reserved, method, req, refused)
 	}
-	f.as(f.w.admin, "the output of jobs", "Data/Tally", dirRequests(uint64(dir.Ino))["Data/Tally"], succeeds)
+	f.as(f.w.admin, reserved, "Data/Tally", dirRequests(uint64(dir.Ino))["Data/Tally"], succeeds)
 	f.alice("the reserved name", "Data/Make", &dcpb.DataMakeRequest{Parent: root, Name: name, Mode: file.Dir}, refused)
 	f.alice("the reserved name", "Data/Link", &dcpb.DataLinkRequest{Ino: f.own, Parent: root, Name: name}, refused)
 }

@@ -74,6 +74,9 @@ var controlFiles = []controlFile{
 	{"lock/NAME/.dc/locks", everybody, nobody, ""},
 	{"lock/NAME/.dc/watch", everybody, everybody, "progress"},
 
+	{"kv/.dc/trash/NAME/.dc/stat", owner, nobody, ""},
+	{"kv/.dc/trash/NAME/.dc/stat.json", owner, nobody, ""},
+	{"kv/.dc/trash/NAME/contents", nobody, nobody, ""},
 	{"kv/NAME/.dc/ctl", everybody, owner, "history 1m"},
 	{"kv/NAME/.dc/load", owner, owner, "row\tvalue"},
 	{"kv/NAME/.dc/ranges", everybody, nobody, ""},
@@ -85,6 +88,8 @@ var controlFiles = []controlFile{
 	{"kv/NAME/.dc/watch", everybody, everybody, "progress"},
 
 	{"data/.dc/ctl", everybody, everybody, "# each command is checked as rm -r would be"},
+	{"data/.dc/watch", everybody, nobody, ""},
+	{"data/NAME/.dc/watch", everybody, nobody, ""},
 	{"data/.dc/locks", everybody, nobody, ""},
 	{"data/.dc/writeback", everybody, nobody, ""},
 	{"data/.dc/writeback.json", everybody, nobody, ""},
@@ -216,11 +221,12 @@ var controlDirs = []string{
 }
 
 // userContent are the directories in those that show users' files, which have modes of their own.
-var userContent = []string{"at", "stale", "where", "files"}
+var userContent = []string{"at", "stale", "where", "files", "trash", "snapshots"}
 
 const ownerUID, otherUID = 54321, 54322
 
 const makeOwned = `set -e; umask 022
+mkdir kv/NAME; printf 'trash 1h\ndrop\n' > kv/NAME/.dc/ctl
 mkdir {lock,kv,data,topics}/NAME topics/NAME/groups/g data/NAME/{0,54321,54322}
 printf '#!/bin/sh\n#dc name=NAME type=service\nexec sleep 600\n' > jobs/new
 until grep -qs '^[0-9]' jobs/NAME/tasks/0/pid; do sleep 0.1; done`
@@ -229,7 +235,7 @@ const findProcess = `p=$(cat jobs/NAME/tasks/0/node)/$(cat jobs/NAME/tasks/0/pid
 until grep -qs '^command sleep' proc/$p/status; do sleep 0.1; done; echo $p`
 
 const removeOwned = `echo drop > kv/NAME/.dc/ctl; echo drop > topics/NAME/.dc/ctl; rm -r {lock,data}/NAME
-echo kill > jobs/NAME/ctl; cat jobs/NAME/wait >/dev/null; rmdir jobs/NAME auth/users/NAME`
+echo kill > jobs/NAME/ctl; cat jobs/NAME/wait >/dev/null; rmdir kv/.dc/trash/NAME jobs/NAME auth/users/NAME`
 
 func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 	if testing.Short() || os.Geteuid() != 0 {
@@ -301,6 +307,7 @@ func (u userTree) try(t *testing.T, uid uint32, allowed bool, command string) {
 	t.Helper()
 	out, err := u.shell(uid, command)
 	refused := strings.Contains(out, "Permission denied") || strings.Contains(out, "Operation not permitted") || uid == 0
+	refused = refused || strings.Contains(command, "kv/.dc/trash/") && strings.Contains(out, "No such file") // hidden
 	if allowed && err != nil || !allowed && (err == nil || !refused) {
 		t.Errorf("uid %d: %s: got %v %q, want allowed: %v", uid, command, err, out, allowed)
 	}

@@ -422,6 +422,7 @@ type Block struct {
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Size          uint32                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	Optional      bool                   `protobuf:"varint,40,opt,name=optional,proto3" json:"optional,omitempty"` // see cut.Block
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -475,6 +476,13 @@ func (x *Block) GetNodes() []uint64 {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *Block) GetOptional() bool {
+	if x != nil {
+		return x.Optional
+	}
+	return false
 }
 
 type BlocksReply struct {
@@ -1384,11 +1392,12 @@ const file_cut_proto_rawDesc = "" +
 	"\x05after\x18\x05 \x01(\fR\x05after\"3\n" +
 	"\tRowsReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\fR\x04rows\x12\x12\n" +
-	"\x04done\x18\x02 \x01(\bR\x04done\"A\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\"]\n" +
 	"\x05Block\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"7\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\x12\x1a\n" +
+	"\boptional\x18( \x01(\bR\boptional\"7\n" +
 	"\vBlocksReply\x12(\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x10.dc.cut.v1.BlockR\x06blocks\"a\n" +
 	"\x10ReadBlockRequest\x12%\n" +

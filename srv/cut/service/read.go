@@ -149,6 +149,9 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 	for _, n := range req.Block.Nodes {
 		nodes = append(nodes, dc.NodeID(n))
 	}
+	if req.Block.Optional && c.outOfReach(ctx, req, nodes) { // without a timeout for each of that node's blocks
+		return &cutpb.ReadBlockReply{}, nil
+	}
 	content := make([]byte, req.Block.Size)
 	err = retry(ctx, func() (final bool, err error) {
 		if err = c.readCopy(ctx, id, nodes, content); err == nil {
@@ -161,12 +164,24 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		}
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
-	if err != nil {
+	lost := dc.KindOf(err) == dc.NotFound || dc.KindOf(err) == dc.Corrupt
+	if err != nil && req.Block.Optional && (lost || c.outOfReach(ctx, req, nodes)) {
+		return &cutpb.ReadBlockReply{}, nil
+	} else if err != nil {
 		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "cannot read block %s (%w); bring back the nodes that "+
 			"are down, or remove the files in which `dcctl data check --read` finds lost blocks, and run the backup "+
 			"again a minute later", id, err)
 	}
 	return &cutpb.ReadBlockReply{Data: content}, nil
+}
+
+// outOfReach tells that the nodes which had a block at the cut are down, and that no other has it.
+func (c *Coordinator) outOfReach(ctx context.Context, req *cutpb.ReadBlockRequest, nodes []dc.NodeID) bool {
+	if slices.ContainsFunc(c.upMembers(), func(m tree.Member) bool { return slices.Contains(nodes, m.ID) }) {
+		return false
+	}
+	others, complete := c.findCopies(ctx, req, nodes)
+	return complete && len(others) == 0
 }
 
 func (c *Coordinator) readCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) error {

@@ -16,7 +16,7 @@ func (c *Cache) WriteBlock(ctx context.Context, ino file.Ino, content []byte) (f
 	if !c.Ordered(ctx, ino) {
 		return c.Data.WriteBlock(ctx, ino, content)
 	}
-	return c.NameBlock(content), nil
+	return c.NameBlock(content, file.LayoutOf(ctx)), nil
 }
 
 // WriteDurable is WriteBlock for a block that must be on disk before its commit, as all are with write-back.
@@ -24,7 +24,7 @@ func (c *Cache) WriteDurable(ctx context.Context, ino file.Ino, content []byte) 
 	if !c.Ordered(ctx, ino) {
 		return c.Data.WriteDurable(ctx, ino, content)
 	}
-	return c.NameBlock(content), nil
+	return c.NameBlock(content, file.LayoutOf(ctx)), nil
 }
 
 // MakeDurable has a block on disk before its commit.

@@ -26,7 +26,7 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 		if err := c.checkEntry(ctx, e); err != nil {
 			return true, err
 		}
-		e.change.Caller = caller(ctx)
+		e.change.Caller, e.change.Discard = caller(ctx), data.DiscardCommand(file.DiscardOf(ctx))
 		for range maxAcquires {
 			answered, err := c.apply(ctx, e)
 			if k := c.keeper.Load(); k != nil && answered && err == nil {
@@ -270,6 +270,16 @@ func (c *Cache) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone
 		return 0, err
 	}
 	return c.Data.RemoveTree(ctx, dir, name)
+}
+
+// CloneTree copies a file or tree, after this node's earlier changes. It is never deferred.
+func (c *Cache) CloneTree(ctx context.Context, clone file.TreeClone) error {
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if err := c.passOn(bounded, newEntry(clone.Dir)); err != nil {
+		return err
+	}
+	return c.Data.CloneTree(ctx, clone)
 }
 
 // Configure changes the settings of a tree, and acknowledges a loss that it had before the call. It is never deferred.

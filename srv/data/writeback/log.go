@@ -69,6 +69,8 @@ func (c *Cache) apply(ctx context.Context, e *entry) (answered bool, err error) 
 	}
 	if m := e.change.GetMake(); m != nil {
 		m.Seq = d.nextSeq
+	} else if e.change.GetUnlink() != nil || e.change.Discard != nil {
+		e.change.TrashSeq = d.nextSeq
 	}
 	if e.Outcome, err = d.rows.Apply(e.change); err != nil || e.Lacks != 0 {
 		return err != nil, err
@@ -104,13 +106,14 @@ func (c *Cache) appendLocked(d *delegation, e *entry) {
 	if e.change.GetMake() != nil {
 		d.nextSeq++
 	}
+	d.nextSeq += e.TrashDirs
 	s.log, s.logBytes, s.used = append(s.log, e), s.logBytes+e.bytes, e.at
 	c.spent += int64(e.bytes)
 	if len(s.log) == 1 {
 		nudge(s.kick)
 	}
 	inodes, size := s.size()
-	if inodes >= file.MaxDelegated || size > maxCopiedBytes || c.free-c.spent < minFreeBytes ||
+	if inodes >= file.MaxDelegated-file.MaxTrashDepth || size > maxCopiedBytes || c.free-c.spent < minFreeBytes ||
 		data.Fragmented(e.Result.Inode) {
 		s.end()
 	}

@@ -50,6 +50,8 @@ type Access struct {
 	// Block, if set, must hold the file's byte at Off.
 	Block []byte
 	Off   int64
+	// Snapshot, if set, makes it a use of the inode as it is in that snapshot.
+	Snapshot SnapshotID
 }
 
 // Limits of the check that a caller can reach a file.

@@ -22,6 +22,8 @@ type Fetch struct {
 	Block BlockID
 	Bytes int
 	From  []dc.NodeID // best first
+
+	Uncompressed bool
 }
 
 // A Store tells how much room a node has for blocks, in bytes.
@@ -36,7 +38,7 @@ type BadCopy struct {
 	Node  dc.NodeID
 }
 
-// Replicas is how many nodes hold a block, if there are as many.
+// Replicas is how many nodes hold a block, if there are as many and its [Layout] does not say otherwise.
 const Replicas = 3
 
 // Limits of the care for blocks.

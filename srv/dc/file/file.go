@@ -84,10 +84,14 @@ type Attr struct {
 	Btime               int64
 	Parent              Ino    // of a directory
 	Version             uint64 // grows with every change of content or size
+	Layout              Layout // of a regular file
 	ACL                 bool   // it has an access control list, or a default one
 	Xattrs              bool   // it has extended attributes
 
 	Settings Settings // a directory's own
+	Trash    Ino      // a directory's own .dc/trash, or 0
+	IsTrash  bool
+	Quotas   Quotas // that limit a file's growth or a directory's entries
 }
 
 // IsDir tells a directory.
@@ -173,6 +177,8 @@ type Location struct {
 	Block BlockID
 	Bytes int // length of the block
 	Nodes []dc.NodeID
+	// Layout is how it should be stored.
+	Layout Layout
 	// WrittenMs is when writing it began, by the cluster's time; only its writer knows.
 	WrittenMs int64
 	Durable   bool // its writer has seen to it that it is on disk

@@ -5,33 +5,6 @@ import (
 	"time"
 )
 
-// Settings hold for a directory and the tree below it, down to the next directory that has its own. The zero value of a
-// field means that it is inherited.
-type Settings struct {
-	Writeback Switch
-}
-
-// A Switch is a setting that is on, off or inherited.
-type Switch uint8
-
-// The values of a [Switch].
-const (
-	Inherited Switch = iota
-	Off
-	On
-)
-
-// SwitchOf converts an optional field of a message.
-func SwitchOf(on *bool) Switch {
-	switch {
-	case on == nil:
-		return Inherited
-	case *on:
-		return On
-	}
-	return Off
-}
-
 // Limits of delegations (docs/design/writeback.md).
 const (
 	// DelegationTTL is how long a node may be silent before its delegation is given to others who want it.
@@ -64,21 +37,8 @@ type WritebackStats struct {
 	Inodes  int64 // delegated now
 }
 
-// maxSettingsDepth is how far settings are looked for. It also ends the climb through a loop in damaged metadata.
-const maxSettingsDepth = 4096
-
 // WritebackOrigin climbs from ino to the nearest directory that sets write-back on or off. It returns the zero Attr if
 // there is none.
 func WritebackOrigin(ino Ino, stat func(Ino) (Attr, error)) (Attr, error) {
-	for range maxSettingsDepth {
-		a, err := stat(ino)
-		if err != nil || a.Settings.Writeback != Inherited {
-			return a, err
-		}
-		if ino == Root || a.Parent == 0 {
-			break
-		}
-		ino = a.Parent
-	}
-	return Attr{}, nil
+	return Origin(ino, stat, func(s Settings) bool { return s.Writeback != Inherited })
 }

@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/kv"
+	"missingos/srv/meta/metatest"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -37,6 +38,9 @@ type World struct {
 	// Abandon makes the next proposal fail as if its caller had given up. It is applied just before the one after it.
 	Abandon atomic.Bool
 
+	// Trash hears of the tables that go to the trash.
+	Trash metatest.Trash
+
 	queued atomic.Pointer[func()]
 	local  *rpc.Local
 	tables atomic.Uint64
@@ -50,6 +54,7 @@ func New(groups int) *World {
 	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true}).Kind()
 	kind.Register(w.local)
 	dcpb.RegisterMetaServer(w.local, w)
+	dcpb.RegisterDroppedServer(w.local, &w.Trash)
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, shaky{r, w}) }
 	for i := range groups {

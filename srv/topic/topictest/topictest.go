@@ -15,6 +15,8 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/meta/metatest"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/srv/topic"
@@ -35,6 +37,8 @@ type World struct {
 	LoseAnswer atomic.Pointer[func(method string) bool]
 	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
 	Tamper func(request any)
+	// Trash hears of the topics that go to the trash.
+	Trash metatest.Trash
 
 	local   *rpc.Local
 	service *topic.Service
@@ -56,6 +60,7 @@ func New(t testing.TB) *World {
 	})
 	kind := w.service.Kind()
 	kind.Register(w.local)
+	dcpb.RegisterDroppedServer(w.local, &w.Trash)
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, disk{r, w}) }
 	for _, g := range Groups {

@@ -1,12 +1,15 @@
 package builtin
 
 import (
+	"context"
+
 	"missingos/fs/nodefs"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/meta"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
+	"missingos/storage/command"
 )
 
 // nodesTree is /dc/nodes and the service of the meta group.
@@ -19,6 +22,7 @@ func (b *set) nodesTree() tree.Tree {
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
 			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
 			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
+			EndTrash: b.endTrash,
 		})
 		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true
@@ -27,4 +31,12 @@ func (b *set) nodesTree() tree.Tree {
 			Guard: service.Guard(env.Auth),
 		}, nil
 	}}
+}
+
+// endTrash uses the trees of tables and topics, which are open before any group has a leader.
+func (b *set) endTrash(ctx context.Context, d *command.MetaDescriptor) error {
+	if d.Kind == dc.KindTopic {
+		return b.topics.EndTrash(ctx, d)
+	}
+	return b.tables.EndTrash(ctx, d)
 }

@@ -210,7 +210,11 @@ func (o *operation) setACL(in *command.DataInode, c *command.DataSetXattr) (*com
 			in.Acl = nil
 		}
 	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
+	}
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }
@@ -225,7 +229,11 @@ func (o *operation) removeACL(in *command.DataInode, name []byte) (*command.Data
 	} else {
 		in.Acl = nil // the mode stays as it is
 	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
+	}
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }

@@ -39,6 +39,12 @@ func (o *operation) setAttr(c *command.DataSetAttr) (*command.DataResult, error)
 	if c.Mtime != nil {
 		in.Mtime = *c.Mtime
 	}
+	if err := o.updateTrash(in); err != nil {
+		return nil, err
+	}
+	if c.Size == nil || c.Mode != nil || c.Uid != nil || c.Gid != nil {
+		o.changes.modified(file.ChangeAttrib, in)
+	}
 	in.Ctime = o.now
 	o.put(in)
 	return answer(in), nil
@@ -85,7 +91,10 @@ func (o *operation) setOwner(in *command.DataInode, c *command.DataSetAttr) {
 		return
 	}
 	if c.Uid != nil {
-		in.Uid = *c.Uid
+		was := LayoutOf(in)
+		if in.Uid = *c.Uid; LayoutOf(in) != was && in.Extents > 0 {
+			o.queueRelayout(in, o.who.GetUid())
+		}
 	}
 	if c.Gid != nil {
 		in.Gid = *c.Gid
@@ -101,6 +110,7 @@ func (o *operation) truncate(in *command.DataInode, size int64) (more bool) {
 		}
 		o.cutInline(in, size)
 	}
+	o.changes.modified(file.ChangeWrite, in)
 	in.Size = size
 	in.Version++
 	in.Mtime, in.Ctime = o.now, o.now

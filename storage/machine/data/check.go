@@ -13,7 +13,7 @@ import (
 
 // A Finding is something that the rows should not say. None can come of commands; each is worth a report.
 type Finding struct {
-	What  string // links, entry, extents, references, usage
+	What  string // links, entry, extents, references, usage, quota
 	Where string
 	Text  string
 	Mend  *command.DataRepair // what puts it right; nil: nothing can. Findings in a row may share one.
@@ -80,6 +80,7 @@ func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n 
 		if c.share.Has(inoOf(in).Slot()) {
 			c.names(in)
 			c.content(in)
+			c.quotas(in)
 		}
 	}
 	if len(page) == limit {
@@ -116,10 +117,11 @@ func backLinks(rd storage.Reader, ino file.Ino) (all []link) {
 	return all
 }
 
-// needsNoName tells the root, and the top of a tree that is being removed.
+// needsNoName tells the root, a trash, and the top of a tree that is being removed.
 func needsNoName(rd storage.Reader, dir file.Ino) bool {
 	_, detached := rd.Get(removalKey(dir))
-	return detached || dir == file.Root
+	_, trash := rd.Get(trashKey(dir))
+	return detached || trash || dir == file.Root
 }
 
 // inLoop tells whether a directory other than the root is among its own ancestors.
@@ -284,6 +286,7 @@ func checkEntry(rd storage.Reader, share Share, l link, d *command.DataDentry) [
 func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding) {
 	c := &checker{rd: rd}
 	counted := map[file.BlockID]uint32{}
+	c.countKept(counted, part, parts)
 	for _, v := range rd.Scan(prefix(key(kindExtent, 0))) {
 		var e command.DataExtent
 		decode("extent", v, &e)
@@ -306,6 +309,7 @@ func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding
 	}
 	if part == 0 {
 		c.usage()
+		c.quotaCounts()
 	}
 	return n, c.found
 }

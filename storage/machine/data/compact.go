@@ -17,6 +17,7 @@ type Stretch struct {
 	Dead int64
 	// Joints is how many of them begin where the one before ends: so many fewer there would be in one block.
 	Joints int
+	Layout file.Layout // of the last
 }
 
 // NextStretch gives the longest stretch of the extents that begin at an offset or later. It has none at the end of the file.
@@ -32,6 +33,7 @@ func NextStretch(rd storage.Reader, ino file.Ino, from int64) (s Stretch) {
 		if s.Bytes+e.len > dc.MaxBlockBytes || len(s.Extents) == rowsPerStep {
 			break
 		}
+		s.Layout = e.layout
 		id := e.blockID()
 		u := uses[id]
 		if u == nil {

@@ -150,6 +150,7 @@ func checkPieces(op string, in *command.DataInode, c *command.DataCommit) error 
 
 // wrote notes that content was written up to end at most. The caller stores the inode.
 func (o *operation) wrote(in *command.DataInode, end int64) {
+	o.changes.modified(file.ChangeWrite, in)
 	in.Size = max(in.Size, end)
 	in.Version++
 	in.Mtime, in.Ctime = o.now, o.now
@@ -174,6 +175,7 @@ type extent struct {
 	off, len int64
 	block    []byte
 	blockOff int64
+	layout   file.Layout
 }
 
 func (e extent) end() int64 { return e.off + e.len }
@@ -187,15 +189,22 @@ func (e extent) blockID() file.BlockID {
 }
 
 func (o *operation) setExtent(in *command.DataInode, e extent) {
-	o.tx.Set(extentKey(inoOf(in), e.off), encode(&command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff}))
-	o.blocks.count(o.tx, e.block, 1)
+	o.writeExtent(in, e)
 	in.Extents++
 	o.grow(in, e.len)
 }
 
+// writeExtent stores an extent in the layout of its file, and counts it in its block.
+func (o *operation) writeExtent(in *command.DataInode, e extent) {
+	e.layout = LayoutOf(in)
+	row := &command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff, Layout: uint32(e.layout)}
+	o.tx.Set(extentKey(inoOf(in), e.off), encode(row))
+	o.blocks.countExtent(o.tx, e, 1)
+}
+
 func (o *operation) dropExtent(in *command.DataInode, e extent) {
 	o.tx.Delete(extentKey(inoOf(in), e.off))
-	o.blocks.count(o.tx, e.block, -1)
+	o.blocks.countExtent(o.tx, e, -1)
 	in.Extents--
 	o.grow(in, -e.len)
 }
@@ -257,7 +266,7 @@ func (o *operation) overlapping(ino file.Ino, from, to int64, limit int, reverse
 func loadExtent(k, v []byte) extent {
 	var e command.DataExtent
 	decode("extent", v, &e)
-	return extent{off: extentOffset(k), len: e.Len, block: e.Block, blockOff: e.BlockOff}
+	return extent{off: extentOffset(k), len: e.Len, block: e.Block, blockOff: e.BlockOff, layout: file.Layout(e.Layout)}
 }
 
 // fitsInline tells whether data at off can join the inline run, which stays one run of bounded length.
@@ -333,6 +342,7 @@ type blockRows struct {
 
 type blockRow struct {
 	stored bool
+	wanted int // copies, before the command
 	row    *command.DataBlock
 }
 
@@ -356,6 +366,7 @@ func (b *blockRows) count(rd storage.Reader, id []byte, by int32) {
 				r.row.Size, r.row.Nodes = l.Size, l.Nodes
 			}
 		}
+		r.wanted = blockLayout(r.row).Replicas()
 		if b.rows == nil {
 			b.rows = map[string]*blockRow{}
 		}
@@ -374,6 +385,7 @@ func (b *blockRows) write(tx storage.Tx) {
 			if !r.stored {
 				emitPlaced(tx, []byte(id), nil, r.row.Nodes)
 			}
+			r.emitWanted(tx, id)
 			continue
 		}
 		if r.stored {

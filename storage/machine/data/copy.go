@@ -65,6 +65,8 @@ type Outcome struct {
 	Touched []file.Ino
 	Rows    int      // how many it wrote
 	Lacks   file.Ino // if not 0, nothing was done, because the copy does not have this inode
+
+	TrashDirs uint64 // how many directories it made for the trash
 }
 
 // NewCopy makes an empty one.
@@ -140,7 +142,7 @@ func (c *Copy) Apply(change *command.DataCommand) (out Outcome, err error) {
 	c.written = 0
 	o := &operation{tx: copyTx{c: c}, version: WritebackVersion, who: change.Caller, now: change.Now, holds: c.Has}
 	res, err := o.whole(change)
-	return Outcome{Result: res, Touched: o.touched, Rows: c.written}, err
+	return Outcome{Result: res, Touched: o.touched, Rows: c.written, TrashDirs: o.trashSeq - change.TrashSeq}, err
 }
 
 // Fragmented tells whether a file has too many extents to be delegated: one command could not truncate it.

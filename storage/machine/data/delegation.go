@@ -68,7 +68,10 @@ func explores(c *command.DataCommand) bool { return Borrows(c) || c.GetRepair() 
 
 // delegatedAnchor gives a delegated inode that c names, or 0.
 func (o *operation) delegatedAnchor(c *command.DataCommand) file.Ino {
-	inos := anchors(c)
+	if step := c.GetCloneTree(); step.GetSnapshot() != 0 && len(step.Entries) > 0 { // it does not read the live inodes
+		return 0
+	}
+	inos := o.withTrash(c, anchors(c))
 	if l := c.GetLend(); l != nil && l.Slot == nil {
 		inos = []uint64{l.Ino}
 	}

@@ -11,6 +11,7 @@
 //     (who has what open is known to the service, not here);
 //   - a removal is a tree that has lost its name and is pruned, a bounded number of names a command, with the rights of the one who asked for it
 //     (docs/design/files.md#removing-trees);
+//   - a version is a row as it was before its first change after a snapshot (docs/design/snapshots.md);
 //   - a [Share] is a group's part of the slots, where there are several groups. A command that needs inodes of others runs on a draft, over what those have lent;
 //     what it wrote of them is kept as a decision until each lender has settled its loan (docs/design/files.md#several-groups). Slots leave and arrive (docs/design/files.md#moving-slots).
 //

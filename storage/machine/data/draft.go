@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 
 	"missingos/srv/dc"
@@ -21,6 +22,7 @@ type draft struct {
 	lent       map[file.Ino]*command.DataLoan
 	rows       map[string]draftRow // lent or written
 	events     []any
+	numbered   []uint64 // the loans whose new inodes have been made
 
 	delegations Delegations
 }
@@ -38,6 +40,8 @@ type Lack struct {
 	Here  bool   // it is this group's, and not free: there is nothing to borrow
 
 	Delegated bool // a node has it; see [Blocker]
+
+	Names [][]byte // entries that the command is going to look at, besides those that it names
 }
 
 // Lacks tries c on a state and tells what it would be refused for lack of; nil if it would succeed, or fail for a reason of its own.
@@ -47,6 +51,7 @@ func Lacks(rd storage.Reader, c *command.DataCommand) *Lack {
 		return nil
 	}
 	if _, lack, _ := o.try(c); lack != nil && !lack.Delegated {
+		lack.Names = o.wantedNames
 		return lack
 	}
 	return nil
@@ -58,6 +63,7 @@ type readOnly struct {
 	rd storage.Reader
 }
 
+func (r readOnly) Clock() int64                                  { return math.MaxInt64 / 2 } // no removal is held back
 func (r readOnly) Get(k []byte) ([]byte, bool)                   { return r.rd.Get(k) }
 func (r readOnly) Scan(s storage.Span) iter.Seq2[[]byte, []byte] { return r.rd.Scan(s) }
 
@@ -90,7 +96,9 @@ func (o *operation) decide(c *command.DataCommand) (*command.DataResult, error) 
 	}
 	for _, l := range c.Loans {
 		if rows := theirs[l.Id]; len(rows) > 0 {
-			tx.Set(decidedKey(l.Id), encode(&command.DataSettle{Id: l.Id, Lender: l.Lender, Rows: rows}))
+			decision := &command.DataSettle{Id: l.Id, Lender: l.Lender, Rows: rows}
+			decision.SnapshotRevision, _ = listHead(tx)
+			tx.Set(decidedKey(l.Id), encode(decision))
 			res.Decided = append(res.Decided, l.Id)
 		}
 	}
@@ -153,7 +161,8 @@ func (d *draft) loanOf(k []byte) *command.DataLoan {
 // fresh gives the number for a new inode in a slot that the group does not serve.
 func (d *draft) fresh(slot uint16) file.Ino {
 	for _, l := range d.loans {
-		if l.Fresh && file.Ino(l.Inos[0]).Slot() == slot {
+		if l.Fresh && file.Ino(l.Inos[0]).Slot() == slot && !slices.Contains(d.numbered, l.Id) {
+			d.numbered = append(d.numbered, l.Id)
 			return file.Ino(l.Inos[0])
 		}
 	}

@@ -14,6 +14,8 @@ const (
 	kindBlock   = 'B' // block id -> DataBlock
 	kindExtent  = 'C' // inode, offset -> DataExtent
 	kindDentry  = 'D' // directory, name -> DataDentry
+	kindTimed   = 'E' // directory -> nothing; only while it has a schedule of snapshots
+	kindLayout  = 'F' // inode -> DataRelayoutProgress, until its entries or extents have its layout
 	kindGarbage = 'G' // node, block id -> time of deletion
 	kindHolders = 'H' // -> DataDelegations; only while there are any
 	kindInode   = 'I' // inode -> DataInode
@@ -21,12 +23,17 @@ const (
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
 	kindPlanner = 'N' // -> "on" or "off"; without it the planner is off
 	kindOrphan  = 'P' // inode -> time it lost its last name
+	kindQuota   = 'Q' // directory, slot -> DataQuotaCount; alone -> nothing, once there has been one
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession
 	kindDecided = 'T' // loan -> DataSettle, until its lender has it
 	kindShare   = 'M' // -> DataShare; only where there are several groups
 	kindUsage   = 'U' // -> DataUsage
+	kindVersion = 'V' // inode, kind, rest of a row's key, 0, snapshot -> that row as it was
+	kindCatalog = 'W' // -> DataCatalog; root, name -> DataSnapshot; only in data/0
+	kindListed  = 'Y' // -> head of the DataSnapshotList; id -> DataSnapshot
 	kindXattr   = 'X' // inode, name -> value
+	kindTrash   = 'Z' // trash -> nothing
 )
 
 const prefixBytes = 3
@@ -54,7 +61,10 @@ func delegationsKey() []byte { return key(kindHolders, 0) }
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
-var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindXattr}
+var inodeKinds = []byte{
+	kindExtent, kindDentry, kindTimed, kindLayout, kindInode, kindLink, kindOrphan,
+	kindRemoval, kindVersion, kindXattr, kindTrash,
+}
 
 // ownerOf gives the inode that a key, or all keys that begin so, belong to.
 func ownerOf(k []byte) (_ file.Ino, ok bool) {

@@ -80,7 +80,7 @@ func Loan(rd storage.Reader, c *command.DataLend) *command.DataLoan {
 
 // lentRows gives what commands about names read of an inode: itself, the entries of those names, its first entry for [empty], and its first two back links for [operation.dropLink].
 func lentRows(rd storage.Reader, ino file.Ino, names [][]byte) (rows []*command.DataRow) {
-	keys := [][]byte{inodeKey(ino)}
+	keys := [][]byte{inodeKey(ino), relayoutKey(ino)}
 	for _, name := range names {
 		if len(name) <= dc.MaxNameBytes {
 			keys = append(keys, dentryKey(ino, name))
@@ -92,8 +92,9 @@ func lentRows(rd storage.Reader, ino file.Ino, names [][]byte) (rows []*command.
 		}
 	}
 	kind, left := byte(kindLink), 2
-	if IsDir(rd, ino) {
+	if in, ok := loadInode(rd, ino); ok && isDir(in) {
 		kind, left = kindDentry, 1
+		rows = append(rows, keptXattrs(rd, in)...)
 	}
 	for k, v := range rd.Scan(prefix(inoKey(kind, ino, 0))) {
 		rows = append(rows, &command.DataRow{Key: bytes.Clone(k), Value: bytes.Clone(v)})
@@ -117,6 +118,8 @@ func (o *operation) settle(c *command.DataSettle) (*command.DataResult, error) {
 		writeRow(o.tx, r)
 		if kind := r.Key[prefixBytes-1]; !r.Deleted && (kind == kindOrphan || kind == kindRemoval) {
 			o.tx.Emit(Orphaned{Ino: inoIn(r.Key)})
+		} else if kind == kindLayout {
+			o.tx.Emit(RelayoutQueued{})
 		}
 	}
 	o.share.Loans = slices.Delete(o.share.Loans, i, i+1)

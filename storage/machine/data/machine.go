@@ -26,6 +26,9 @@ const (
 
 // Needs is the lowest version that c means the same in.
 func Needs(c *command.DataCommand) uint32 {
+	if c.Discard != nil || c.GetExpire() != nil {
+		return WritebackVersion
+	}
 	if c.GetCompact() != nil || c.GetCommit().GetTimes() != nil {
 		return CompactVersion
 	}
@@ -34,7 +37,12 @@ func Needs(c *command.DataCommand) uint32 {
 	}
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Configure, *command.DataCommand_Delegate, *command.DataCommand_Batch,
-		*command.DataCommand_Undelegate:
+		*command.DataCommand_Undelegate, *command.DataCommand_CloneTree:
+		return WritebackVersion
+	case *command.DataCommand_CatalogStep, *command.DataCommand_SnapshotList, *command.DataCommand_Pin,
+		*command.DataCommand_DropVersions:
+		return WritebackVersion
+	case *command.DataCommand_Relayout:
 		return WritebackVersion
 	case *command.DataCommand_Spread:
 		if op.Spread.Planned {
@@ -85,7 +93,9 @@ func New() storage.Machine { return Machine{} }
 var _ storage.Machine = Machine{}
 
 // Apply executes one command; its result is a command.DataResult.
-func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) { return applyCommand(tx, body, nil) }
+
+func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, error) {
 	c := &command.DataCommand{}
 	if err := command.Unmarshal(body, c); err != nil {
 		panic(fmt.Sprintf("data: command does not decode: %v", err))
@@ -93,15 +103,18 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < FirstVersion || c.Version > newest {
 		panic(fmt.Sprintf("data: command of version %d, this build knows %d", c.Version, newest))
 	}
-	o := newOperation(tx, c)
+	counted := &quotaTx{Tx: tx}
+	o := newOperation(counted, c)
+	o.changes = changes
 	run := o.whole
-	if o.share.Spread() || len(o.delegations) > 0 {
+	if o.share.Spread() || len(o.delegations) > 0 || c.GetCloneTree() != nil {
 		run = o.among
 	}
 	res, err := run(c)
 	if err != nil {
 		return nil, err
 	}
+	counted.finish()
 	if len(o.touched) > 0 {
 		tx.Emit(Touched{c.Request, o.touched})
 	}
@@ -118,8 +131,13 @@ type operation struct {
 	before  command.DataUsage
 	blocks  blockRows
 	touched []file.Ino
+	changes *changeRecorder // nil unless somebody watches
 	share   Share
 	draft   *draft // tx, if the command may reach into other groups
+
+	discard     *command.DataDiscard // of the change that is running
+	trashSeq    uint64               // in a batch, of the next directory that it makes for the trash
+	wantedNames [][]byte             // see Lack.Names
 
 	delegations Delegations
 	under       uint64              // the delegation whose batch this is
@@ -135,6 +153,7 @@ func newOperation(tx storage.Tx, c *command.DataCommand) *operation {
 
 // whole runs c and writes what was gathered.
 func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
+	o.tx = o.versioning(c)
 	res, err := o.run(c)
 	if err == nil {
 		o.finish()
@@ -143,6 +162,7 @@ func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
 }
 
 func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
+	o.discard, o.trashSeq = c.Discard, c.TrashSeq
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Make:
 		return o.makeFile(op.Make)
@@ -166,14 +186,20 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.purge(op.Purge)
 	case *command.DataCommand_Prune:
 		return o.prune(op.Prune)
+	case *command.DataCommand_Expire:
+		return o.expire(op.Expire)
 	case *command.DataCommand_Repair:
 		return o.repair(op.Repair)
 	case *command.DataCommand_Forget:
 		return o.forget(op.Forget)
 	case *command.DataCommand_Relocate:
 		return o.relocate(op.Relocate)
+	case *command.DataCommand_Relayout:
+		return o.relayoutSeveral(op.Relayout)
 	case *command.DataCommand_Clone:
 		return o.clone(op.Clone)
+	case *command.DataCommand_CloneTree:
+		return o.cloneTree(op.CloneTree)
 	case *command.DataCommand_LockEpoch:
 		return o.lockEpoch()
 	case *command.DataCommand_LockSession:
@@ -196,6 +222,14 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.planner(op.Planner)
 	case *command.DataCommand_Compact:
 		return o.compact(op.Compact)
+	case *command.DataCommand_CatalogStep:
+		return o.catalogStep(op.CatalogStep)
+	case *command.DataCommand_SnapshotList:
+		return o.snapshotList(op.SnapshotList)
+	case *command.DataCommand_Pin:
+		return o.pin(op.Pin)
+	case *command.DataCommand_DropVersions:
+		return o.dropVersions(op.DropVersions)
 	case *command.DataCommand_Configure:
 		return o.configure(op.Configure)
 	case *command.DataCommand_Delegate:
@@ -243,8 +277,11 @@ func answer(in *command.DataInode) *command.DataResult {
 // Bare copies an inode without name, target and inline content.
 func Bare(in *command.DataInode) *command.DataInode {
 	return &command.DataInode{
-		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
+		Layout: in.Layout,
+		Ino:    in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
+		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
+		Quotas: in.Quotas,
 	}
 }

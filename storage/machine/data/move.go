@@ -163,7 +163,7 @@ func (o *operation) takeRows(c *command.DataArrive) {
 // replaceRow writes a row of a slot that the group has not. Block rows and sums count all rows that a group stores, whosever they are.
 func (o *operation) replaceRow(r *command.DataRow) {
 	o.blocks.moved = true
-	if kind := r.Key[prefixBytes-1]; kind == kindExtent || kind == kindInode {
+	if kind := r.Key[prefixBytes-1]; kind == kindExtent || kind == kindInode || kind == kindVersion {
 		if old, ok := o.tx.Get(r.Key); ok {
 			o.countRow(r.Key, old, -1)
 		}
@@ -175,8 +175,10 @@ func (o *operation) replaceRow(r *command.DataRow) {
 }
 
 func (o *operation) countRow(k, v []byte, by int32) {
-	if k[prefixBytes-1] == kindExtent {
-		o.blocks.count(o.tx, loadExtent(k, v).block, by)
+	if e, ok := extentIn(k, v); ok {
+		o.blocks.countExtent(o.tx, e, by)
+	}
+	if k[prefixBytes-1] != kindInode {
 		return
 	}
 	var in command.DataInode
@@ -238,8 +240,8 @@ func Parcel(rd storage.Reader, keys []string) (_ *command.DataArrive, n int) {
 			continue
 		}
 		v, ok := rd.Get(k)
-		if ok && k[prefixBytes-1] == kindExtent {
-			locate(loadExtent(k, v).block)
+		if e, is := extentIn(k, v); ok && is {
+			locate(e.block)
 		}
 		p.Rows = append(p.Rows, &command.DataRow{Key: k, Value: v, Deleted: !ok})
 		size += len(k) + len(v)

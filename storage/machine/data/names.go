@@ -46,6 +46,7 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 		dir.Nlink++
 	}
 	o.enter(dir, c.Name, in)
+	o.changes.created(dir, c.Name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)
@@ -75,6 +76,7 @@ func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *comma
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
 		Delegation: o.under,
 	}
+	in.Layout = layoutBelow(dir)
 	inheritACL(in, dir, c)
 	inherit(in, dir, o.who, o.version)
 	return in
@@ -101,6 +103,7 @@ func (o *operation) makeNameless(c *command.DataMake) (*command.DataResult, erro
 	}
 	in := o.newInode(dir, c)
 	in.Nlink, in.Linkable = 0, c.Linkable
+	o.enterQuotas(dir, in)
 	o.orphan(in)
 	o.put(in)
 	return answer(in), nil
@@ -108,6 +111,9 @@ func (o *operation) makeNameless(c *command.DataMake) (*command.DataResult, erro
 
 func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMake) error {
 	if err := need(op, dir, o.who, WantWrite|WantExec, "create files in the directory"); err != nil {
+		return err
+	}
+	if err := refuseTrash(op, dir); err != nil {
 		return err
 	}
 	switch c.Mode & file.TypeMask {
@@ -130,9 +136,10 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	return nil
 }
 
-// enter writes the directory entry.
+// enter writes the directory entry. The caller stores in afterwards.
 func (o *operation) enter(dir *command.DataInode, name []byte, in *command.DataInode) {
-	o.tx.Set(dentryKey(inoOf(dir), name), encode(&command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask}))
+	d := &command.DataDentry{Ino: in.Ino, Type: in.Mode & file.TypeMask, Quotas: o.enterQuotas(dir, in)}
+	o.tx.Set(dentryKey(inoOf(dir), name), encode(d))
 }
 
 func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
@@ -156,6 +163,9 @@ func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
 	if err := need(op, dir, o.who, WantWrite|WantExec, "create files in the directory"); err != nil {
 		return nil, err
 	}
+	if err := refuseTrash(op, dir); err != nil {
+		return nil, err
+	}
 	if _, ok := loadDentry(o.tx, inoOf(dir), c.Name); ok {
 		return nil, dc.Errorf(dc.Exists, op, string(c.Name), "")
 	}
@@ -171,7 +181,9 @@ func (o *operation) link(c *command.DataLink) (*command.DataResult, error) {
 	}
 	in.Nlink++
 	in.Ctime = o.now
+	o.enterLayout(dir, in)
 	o.enter(dir, c.Name, in)
+	o.changes.created(dir, c.Name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)
@@ -211,15 +223,28 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if err := o.fitsUnlink(op, c, in); err != nil {
 		return nil, err
 	}
+	whole := c.Tree && isDir(in) && !empty(o.tx, inoOf(in))
+	var kept *discard
+	if c.Within == 0 {
+		kept = o.planDiscard(dir, in, c.Name, whole, false)
+	}
+	o.changes.removed(dir, c.Name, in)
+	o.leaveQuotas(dir, c.Name, in)
 	o.tx.Delete(dentryKey(inoOf(dir), c.Name))
 	res := &command.DataResult{}
-	if c.Tree && isDir(in) && !empty(o.tx, inoOf(in)) {
+	switch {
+	case whole && kept != nil:
+		dir.Nlink--
+	case whole:
 		o.detach(dir, in)
-	} else {
+	case kept == nil || isDir(in):
 		o.lose(dir, c.Name, in, res)
 	}
 	o.touch(dir)
 	o.put(dir)
+	if kept != nil {
+		kept.finish()
+	}
 	res.Inode = Bare(in)
 	return res, nil
 }
@@ -227,6 +252,8 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 // fitsUnlink checks that in is something that c removes.
 func (o *operation) fitsUnlink(op string, c *command.DataUnlink, in *command.DataInode) error {
 	switch {
+	case in.Snapshots && (c.Tree || c.Dir):
+		return keepsSnapshots(op, in)
 	case c.Tree:
 		left := file.ForeseenNames
 		return dc.Wrap(o.mayEmpty(nil, in, &left), op, string(c.Name))
@@ -261,6 +288,10 @@ func (o *operation) lose(dir *command.DataInode, name []byte, in *command.DataIn
 
 // orphan has in wait for its purge.
 func (o *operation) orphan(in *command.DataInode) {
+	o.abandonTrash(in)
+	if len(in.Quotas) > 0 { // deleting makes room at once, not with the purge
+		in.QuotaReleased = in.Allocated
+	}
 	o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
 	o.tx.Emit(Orphaned{Ino: inoOf(in)})
 }

@@ -20,7 +20,7 @@ func may(in *command.DataInode, c *command.DataCaller, want uint32) bool {
 	if c.GetUid() == 0 {
 		return want&WantExec == 0 || isDir(in) || in.Mode&0o111 != 0
 	}
-	return modesAllow(in, c, want)
+	return emptiesMirror(in, c) || modesAllow(in, c, want)
 }
 
 // modesAllow is may without the exception for root.
@@ -42,7 +42,7 @@ func inGroup(c *command.DataCaller, gid uint32) bool {
 }
 
 func owns(in *command.DataInode, c *command.DataCaller) bool {
-	return c.GetUid() == 0 || c.GetUid() == in.Uid
+	return c.GetUid() == 0 || c.GetUid() == in.Uid || emptiesMirror(in, c)
 }
 
 // need is may as an error.

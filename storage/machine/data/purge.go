@@ -61,6 +61,9 @@ func (o *operation) purgeOne(in *command.DataInode, left *int) bool {
 			*left--
 		}
 	}
+	if in.Settings.GetSnapshotEveryNs() > 0 {
+		o.tx.Delete(scheduleKey(ino))
+	}
 	o.setInline(in, 0, nil)
 	o.tx.Delete(inodeKey(ino))
 	o.touched = append(o.touched, ino)

@@ -58,11 +58,7 @@ func parentOf(rd storage.Reader, in *command.DataInode) file.Ino {
 	if in.Parent != noParent {
 		return file.Ino(in.Parent)
 	}
-	var removal command.DataRemoval
-	if b, ok := rd.Get(removalKey(inoOf(in))); ok {
-		decode("removal", b, &removal)
-	}
-	return file.Ino(removal.Parent)
+	return file.Ino(loadRemoval(rd, inoOf(in)).Parent)
 }
 
 // May tells whether the mode and access control list of an inode give who all the bits of access(2) in want.

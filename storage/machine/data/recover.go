@@ -26,6 +26,7 @@ type Layout struct {
 	seq   uint64 // the highest of any group
 	// forgotten has, by source, the moves that a safe target waits for and a forced source does not remember.
 	forgotten map[uint32]*command.DataLeave
+	snapshots *command.DataSnapshotList // the newest of any group; nil if there has been none
 }
 
 // MergeLayouts reads the states of all data groups.
@@ -33,6 +34,9 @@ func MergeLayouts(all []storage.GroupState) Layout {
 	l := Layout{forgotten: map[uint32]*command.DataLeave{}}
 	for _, g := range all {
 		l.seq = max(l.seq, loadUsage(g).Seq)
+		if list := SnapshotList(g); list.Revision > l.snapshots.GetRevision() {
+			l.snapshots = list
+		}
 		s := LoadShare(g)
 		if !s.Spread() {
 			continue
@@ -105,7 +109,9 @@ func (l Layout) GroupOf(slot uint16) int {
 // layout. It gives up the slots that it has forgotten to have released. It returns the slots of which their group may
 // have any part of the rows. Later epochs of file locks are above floor.
 func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []uint16) {
-	o := newOperation(tx, &command.DataCommand{})
+	counted := &quotaTx{Tx: tx}
+	defer counted.finish()
+	o := newOperation(counted, &command.DataCommand{})
 	u := o.space()
 	u.Seq += skippedInodes
 	tx.Delete(delegationsKey())
@@ -124,6 +130,7 @@ func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []ui
 			incomplete = append(incomplete, uint16(leave.Slot))
 		}
 	}
+	o.recoverSnapshots(number, l.snapshots)
 	o.finish()
 	return incomplete
 }

@@ -112,7 +112,8 @@ func Held(rd storage.Reader, id file.BlockID) (Holding, bool) {
 }
 
 func holding(id file.BlockID, row *command.DataBlock) Holding {
-	return Holding{Location: file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row)}, Refs: int(row.Refs)}
+	l := file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row), Layout: blockLayout(row)}
+	return Holding{Location: l, Refs: int(row.Refs)}
 }
 
 func nodesOf(row *command.DataBlock) (nodes []dc.NodeID) {

@@ -21,6 +21,7 @@ type move struct {
 	name, newName []byte
 	in            *command.DataInode
 	victim        *command.DataInode // what newName names now, or nil
+	kept          *discard           // set if the victim goes to the trash
 }
 
 func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
@@ -46,13 +47,20 @@ func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
 	if err := o.mayMove(op, m, exchange); err != nil {
 		return nil, err
 	}
+	if err := refuseTrash(op, m.dir); err != nil && (exchange || c.Whiteout) {
+		return nil, err
+	}
 	if exchange {
 		return o.exchange(m), nil
+	}
+	if m.kept, err = o.planReplace(m); err != nil {
+		return nil, err
 	}
 	res := o.replace(m)
 	if c.Whiteout {
 		whiteout := o.newInode(m.dir, &command.DataMake{Name: m.name, Mode: file.CharDev})
 		o.enter(m.dir, m.name, whiteout)
+		o.changes.created(m.dir, m.name, whiteout)
 		o.put(whiteout)
 	}
 	return res, nil
@@ -96,6 +104,9 @@ func (o *operation) mayMove(op string, m *move, exchange bool) error {
 	if err := need(op, m.newDir, o.who, WantWrite|WantExec, "change the directory"); err != nil {
 		return err
 	}
+	if err := refuseTrash(op, m.newDir); err != nil {
+		return err
+	}
 	if err := o.mayLeave(op, m.in, m.dir, m.newDir); err != nil {
 		return err
 	}
@@ -116,7 +127,7 @@ func (o *operation) mayMove(op string, m *move, exchange bool) error {
 	case isDir(m.victim) && !empty(o.tx, inoOf(m.victim)):
 		return dc.Errorf(dc.NotEmpty, op, string(m.newName), "")
 	}
-	return nil
+	return keepsSnapshots(op, m.victim)
 }
 
 func (o *operation) mayGrow(op string, m *move) error {
@@ -151,9 +162,12 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 }
 
 func (o *operation) replace(m *move) *command.DataResult {
+	o.changes.renamed(file.ChangeRename, m)
 	res := &command.DataResult{}
+	o.leaveQuotas(m.dir, m.name, m.in)
+	o.leaveQuotas(m.newDir, m.newName, m.victim)
 	o.tx.Delete(dentryKey(inoOf(m.dir), m.name))
-	if m.victim != nil {
+	if m.victim != nil && m.kept == nil {
 		o.lose(m.newDir, m.newName, m.victim, res)
 	}
 	o.enter(m.newDir, m.newName, m.in)
@@ -164,11 +178,18 @@ func (o *operation) replace(m *move) *command.DataResult {
 	}
 	m.in.Ctime = o.now
 	o.putMove(m)
+	if m.kept != nil {
+		m.kept.finish()
+	}
 	res.Inode = Bare(m.in)
 	return res
 }
 
 func (o *operation) exchange(m *move) *command.DataResult {
+	o.changes.renamed(file.ChangeExchange, m)
+	o.enterLayout(m.dir, m.victim)
+	o.leaveQuotas(m.dir, m.name, m.in)
+	o.leaveQuotas(m.newDir, m.newName, m.victim)
 	o.enter(m.newDir, m.newName, m.in)
 	o.enter(m.dir, m.name, m.victim)
 	o.moveLink(m.in, inoOf(m.dir), m.name, inoOf(m.newDir), bytes.Clone(m.newName))
@@ -188,6 +209,7 @@ func (o *operation) exchange(m *move) *command.DataResult {
 }
 
 func (o *operation) putMove(m *move) {
+	o.enterLayout(m.newDir, m.in)
 	o.touch(m.dir)
 	o.put(m.dir)
 	if m.newDir != m.dir {

@@ -17,6 +17,8 @@ func (o *operation) repair(c *command.DataRepair) (*command.DataResult, error) {
 	u.Seq = max(u.Seq, lastSeq(o.tx)) // first, or a new lost+found could take the number of a file
 	res := &command.DataResult{Mended: true}
 	switch {
+	case c.Quota != nil:
+		res.Mended = o.mendQuota(c.Ino, c.Quota)
 	case c.Was != nil:
 		if res.Mended = u.Inodes == c.Was.Inodes && u.Bytes == c.Was.Bytes; res.Mended {
 			u.Inodes, u.Bytes = c.Is.GetInodes(), c.Is.GetBytes()
@@ -41,7 +43,8 @@ func (o *operation) mendEntry(l link) {
 	if !hasDir || !ok || isDir(in) && hasOtherPlace(o.tx, in, l) {
 		o.tx.Delete(dentryKey(l.dir, l.name))
 	} else {
-		o.enter(dir, l.name, in)
+		d.Type = in.Mode & file.TypeMask
+		o.tx.Set(dentryKey(l.dir, l.name), encode(d))
 		o.own(in, l)
 	}
 	if hasDir {

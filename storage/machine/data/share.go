@@ -97,6 +97,8 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.Invalid, op, "", "this is data/%d, not data/%d", o.share.GetNumber(), c.Number)
 	case c.Planned && c.Number == 0 && c.Groups > o.share.GetGroups() && (PlannerOff(o.tx) || o.share.GetDirs() == file.SpreadNone):
 		return nil, dc.Errorf(dc.Conflict, op, "", "meanwhile the planner was turned off, or no directories are to be spread")
+	case c.Groups > o.share.GetGroups() && c.SnapshotRevision != LoadCatalog(o.tx).Revision:
+		return nil, dc.Errorf(dc.Again, op, "", "meanwhile a snapshot was taken or dropped")
 	case !o.share.Spread():
 		o.share = Share{&command.DataShare{Number: c.Number}}
 	}
@@ -134,8 +136,10 @@ func Borrows(c *command.DataCommand) bool {
 	switch c.Op.(type) {
 	case *command.DataCommand_Make, *command.DataCommand_Link, *command.DataCommand_Unlink, *command.DataCommand_Rename, *command.DataCommand_Prune:
 		return true
+	case *command.DataCommand_Relayout:
+		return true
 	}
-	return false
+	return c.GetExpire() != nil || c.GetCloneTree() != nil
 }
 
 // anchors gives the inodes that c must find in the group itself.
@@ -147,6 +151,12 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.SetAttr.Ino}
 	case *command.DataCommand_Configure:
 		return []uint64{op.Configure.Ino}
+	case *command.DataCommand_Expire:
+		return []uint64{op.Expire.Trash}
+	case *command.DataCommand_Pin:
+		return []uint64{op.Pin.Ino}
+	case *command.DataCommand_Relayout:
+		return []uint64{op.Relayout.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:
@@ -159,6 +169,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.RemoveXattr.Ino}
 	case *command.DataCommand_Clone:
 		return []uint64{op.Clone.To, op.Clone.From}
+	case *command.DataCommand_CloneTree:
+		return cloneAnchors(op.CloneTree)
 	case *command.DataCommand_Prune:
 		return []uint64{op.Prune.Top}
 	}

@@ -75,7 +75,10 @@ func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
 		return &command.DataResult{}, nil
 	}
 	decode("removal", b, p.row)
-	o.who = p.row.Caller
+	if p.row.HeldUntilMs > 0 && p.row.HeldUntilMs > o.tx.Clock() { // a clone has renewed it meanwhile
+		return &command.DataResult{}, nil
+	}
+	o.who, p.row.HeldUntilMs = p.row.Caller, 0
 	res := p.step()
 	if res.More {
 		o.tx.Set(removalKey(p.top), encode(p.row))
@@ -137,12 +140,13 @@ func (p *pruner) walk() *command.DataResult {
 			p.leave()
 		case p.part && (p.row.Refused || empty(p.tx, p.top)):
 			return &command.DataResult{}
-		case empty(p.tx, p.top):
+		case empty(p.tx, p.top) && !p.dir.Snapshots:
+			p.changes.ended(p.dir)
 			p.dir.Nlink = 0
 			p.orphan(p.dir)
 			p.put(p.dir)
 			return &command.DataResult{}
-		case p.row.Refused:
+		case p.row.Refused || p.dir.Snapshots && !p.part:
 			p.putBack()
 			return answer(p.dir)
 		default: // names were made behind the walk, by processes that are in the tree
@@ -217,10 +221,12 @@ func (p *pruner) leave() {
 }
 
 func (p *pruner) remove(name []byte, in *command.DataInode) {
-	if mayRemove("", p.dir, in, p.who) != nil {
+	if in.Snapshots || mayRemove("", p.dir, in, p.who) != nil {
 		p.row.Refused = true
 		return
 	}
+	p.changes.removed(p.dir, name, in)
+	p.leaveQuotas(p.dir, name, in)
 	p.tx.Delete(dentryKey(inoOf(p.dir), name))
 	p.lose(p.dir, name, in, &command.DataResult{})
 	p.touch(p.dir)
@@ -230,7 +236,7 @@ func (p *pruner) remove(name []byte, in *command.DataInode) {
 // putBack gives what is left of the tree its name again, as `rm -rf` would have left it.
 func (p *pruner) putBack() {
 	home, err := liveDir(p.tx, "", file.Ino(p.row.Parent))
-	if err != nil || inoOf(topOf(p.tx, home)) != file.Root {
+	if err != nil || IsTrash(home) || inoOf(topOf(p.tx, home)) != file.Root {
 		home = p.lostAndFound()
 	}
 	p.adopt(home, p.dir.Name, p.dir)
@@ -251,6 +257,7 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 	}
 	in.Parent, in.Name, in.Ctime = dir.Ino, name, o.now
 	o.enter(dir, name, in)
+	o.changes.adopted(dir, name, in)
 	o.touch(dir)
 	o.put(dir)
 	o.put(in)

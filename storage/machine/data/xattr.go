@@ -84,6 +84,7 @@ func (o *operation) setXattr(c *command.DataSetXattr) (*command.DataResult, erro
 	in.Capability = in.Capability || string(c.Name) == xattrCapability
 	o.tx.Set(k, c.Value)
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }
@@ -106,6 +107,7 @@ func (o *operation) removeXattr(c *command.DataRemoveXattr) (*command.DataResult
 	}
 	o.dropXattr(in, c.Name)
 	in.Ctime = o.now
+	o.changes.modified(file.ChangeAttrib, in)
 	o.put(in)
 	return answer(in), nil
 }

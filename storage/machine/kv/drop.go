@@ -28,6 +28,9 @@ func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 			return nil, dc.Errorf(dc.NotEmpty, op, "", dc.TableHasRows)
 		}
 	}
+	if s.Record.Safeguards.UsesTrash() {
+		return storeTrashState(a.tx, c.Table, s.Record, s.Record.Safeguards.Trashed(a.tx.Clock())), nil
+	}
 	return bury(a.tx, c.Table, loadTable(a.tx, c.Table)), nil
 }
 

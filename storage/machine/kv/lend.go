@@ -62,6 +62,9 @@ func (s *stage) lend(c *command.KVLend) (*command.KVResult, error) {
 	if len(rows) == 0 {
 		return nil, dc.Errorf(dc.NotFound, op, shorten(from), "")
 	}
+	if err := s.checkQuota(op, c.Rename.To, len(rows)*(len(c.Rename.To)-len(from))); err != nil {
+		return nil, err
+	}
 	s.state.Intents++
 	s.Record.Intents++
 	s.amended = true

@@ -14,6 +14,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	if err != nil {
 		return nil, err
 	}
+	before := s.Record.Bytes
 	s.survey(rows)
 	s.reserve(rows)
 	guard := newGuard(op, c.Caller, s.row)
@@ -34,7 +35,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 		s.write(p.Key, p.Value, old, true, c.Owner)
 	}
 	s.packing = s.version > 2 && len(rows) >= packRows && s.packable()
-	return &command.KVResult{}, nil
+	return &command.KVResult{}, s.checkStaged(op, before)
 }
 
 func pairsOf(op string, c *command.KVLoad) ([]command.Pair, error) {

@@ -34,7 +34,10 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < 1 || c.Version > Version {
 		panic(fmt.Sprintf("kv: command version %d, this program knows %d", c.Version, Version))
 	}
-	res, err := applier{&unpackingTx{tx, unpacked{stored: tx}}, c.Version, c.Origins}.apply(&c)
+	res, err := applier{
+		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
+		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(&c),
+	}.apply(&c)
 	if err != nil {
 		return nil, err
 	}
@@ -46,6 +49,9 @@ type applier struct {
 	tx      *unpackingTx
 	version uint32
 	origins bool // see command.KVCommand
+
+	elsewhereBytes uint64 // see command.KVCommand
+	seesTrash      bool   // the command also applies to a table in the trash
 }
 
 func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
@@ -77,6 +83,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.expire()
 	case *command.KVCommand_Drop:
 		return a.drop(op.Drop)
+	case *command.KVCommand_EndTrash:
+		return endTrash(a.tx, op.EndTrash)
 	case *command.KVCommand_Sweep:
 		return a.sweep(op.Sweep)
 	case *command.KVCommand_Split:
@@ -162,6 +170,9 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 		return without(old), nil
 	}
 	value, err := newValue(c, old.GetValue())
+	if err == nil && !(c.Undo && s.mayUndo()) {
+		err = s.checkQuota(op, c.Key, growth(c.Key, value, old))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -271,6 +282,9 @@ func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.Exists, op, shorten(c.Key), "")
 	}
 	if err := s.checkParents(op, c.Key); err != nil {
+		return nil, err
+	}
+	if err := s.checkQuota(op, c.Key, len(c.Key)); err != nil {
 		return nil, err
 	}
 	rev := s.nextRevision()

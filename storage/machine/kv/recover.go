@@ -18,7 +18,7 @@ import (
 // group. Later revisions, moves and intents are above floor. It returns the tables of which a range is now served by a
 // group that may have any part of its rows.
 func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uint64) (incomplete []uint64) {
-	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version}
+	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, seesTrash: true}
 	state := loadState(tx)
 	state.Revision = max(state.Revision+1, floor)
 	state.Moves, state.Intents = max(state.Moves, floor), max(state.Intents, floor)
@@ -115,7 +115,7 @@ func sharedTables(all []storage.GroupState) []*sharedTable {
 
 // rangesOf gives the ranges that a group has recorded for a table.
 func rangesOf(g storage.Reader, table uint64) []*Range {
-	open, err := Open(g, "", table)
+	open, err := openTable(g, "", table, true)
 	if err != nil || !open.Known {
 		return nil
 	}
@@ -244,7 +244,7 @@ func awards(claims []claim, self dc.GroupID) (all []award, epoch uint64) {
 func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (incomplete bool) {
 	tell := &command.KVTell{
 		Table: t.id, Home: uint64(t.groups[0]), Edition: t.latest.Edition, Settings: Settings(t.latest),
-		Hashed: t.latest.Hashed, Dropped: t.dropped,
+		Hashed: t.latest.Hashed, Dropped: t.dropped, Safeguards: t.latest.Safeguards,
 	}
 	_, _ = a.tell(tell) // it fails only for a dropped table, as the next line does
 	s, err := a.stage("", t.id)

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 
 	"missingos/srv/dc"
 	"missingos/storage/command"
@@ -13,10 +14,10 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 	if err := s.writable(op, c.From, c.To); err != nil {
 		return nil, err
 	}
-	from := s.row(c.From)
+	from, before := s.row(c.From), s.Record.Bytes
 	if from == nil || from.Dir {
 		if s.isDir(c.From) {
-			return &command.KVResult{}, s.renameDir(c)
+			return &command.KVResult{}, cmp.Or(s.renameDir(c), s.checkStaged(op, before))
 		}
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.From), "")
 	}
@@ -30,7 +31,7 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 		}
 		s.keepParent(c.From)
 	}
-	return &command.KVResult{Row: without(from)}, nil
+	return &command.KVResult{Row: without(from)}, s.checkStaged(op, before)
 }
 
 // freeForRow makes sure that a row can get the new name.

@@ -37,6 +37,13 @@ func (s *stage) setTable(c *command.KVSetTable) (*command.KVResult, error) {
 			return nil, err
 		}
 	}
+	if c.Safeguards != nil {
+		changed, err := s.Record.Safeguards.With(c.Safeguards)
+		if err != nil {
+			return nil, dc.Wrap(err, op, "")
+		}
+		setSafeguards(s.tx, s.id, s.Record, changed)
+	}
 	s.configure(c)
 	s.nextRevision()
 	newEdition(s.tx, s.id, s.Record)
@@ -87,7 +94,10 @@ func Telling(r storage.Reader, home dc.GroupID, table uint64) (c *command.KVTell
 	if t.Told == t.Edition || t.Home != 0 {
 		return nil, nil
 	}
-	return &command.KVTell{Table: table, Home: uint64(home), Edition: t.Edition, Settings: Settings(t), Hashed: t.Hashed, Dropped: t.Dropped}, t.Members
+	return &command.KVTell{
+		Table: table, Home: uint64(home), Edition: t.Edition, Settings: Settings(t), Hashed: t.Hashed,
+		Dropped: t.Dropped, Safeguards: t.Safeguards,
+	}, t.Members
 }
 
 // tell is applied in a member. An edition that comes late changes nothing.
@@ -109,6 +119,7 @@ func (a applier) tell(c *command.KVTell) (*command.KVResult, error) {
 		}
 		s.Record.Home, s.Record.Edition, s.Record.Hashed, s.state.Timed = c.Home, c.Edition, c.Hashed, true
 		s.configure(c.Settings)
+		setSafeguards(s.tx, s.id, s.Record, c.Safeguards)
 		return nil
 	})
 }

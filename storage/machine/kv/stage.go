@@ -41,7 +41,7 @@ type stage struct {
 
 // stage opens a table; dc.NotFound if it was dropped.
 func (a applier) stage(op string, table uint64) (*stage, error) {
-	t, err := Open(a.tx, op, table)
+	t, err := openTable(a.tx, op, table, a.seesTrash)
 	if err != nil {
 		return nil, err
 	}

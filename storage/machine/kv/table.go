@@ -33,10 +33,12 @@ type Range struct {
 	changed bool
 }
 
-// Open reads a table's record; dc.NotFound if it was dropped.
-func Open(r storage.Reader, op string, id uint64) (*Table, error) {
+// Open reads a table's record; dc.NotFound if it was dropped, also into the trash.
+func Open(r storage.Reader, op string, id uint64) (*Table, error) { return openTable(r, op, id, false) }
+
+func openTable(r storage.Reader, op string, id uint64, seesTrash bool) (*Table, error) {
 	t := &Table{Record: &command.KVTable{}, r: r, id: id, ranges: map[string]*Range{}}
-	if t.Known = load(r, tableKey(id), t.Record); t.Record.Dropped {
+	if t.Known = load(r, tableKey(id), t.Record); t.Record.Dropped || t.Record.Safeguards.InTrash() && !seesTrash {
 		return nil, dropped(op)
 	}
 	if t.Record.Ranges == 0 {
@@ -176,3 +178,6 @@ func Tables(r storage.Reader, after uint64) iter.Seq2[uint64, *command.KVTable] 
 		}
 	}
 }
+
+// TableRecord reads the record of a table, dropped or not.
+func TableRecord(r storage.Reader, table uint64) *command.KVTable { return loadTable(r, table) }

@@ -31,15 +31,16 @@ func (s *stage) txn(c *command.KVTxn) (*command.KVResult, error) {
 	if !res.Succeeded {
 		actions = c.Otherwise
 	}
+	before := s.Record.Bytes
 	for _, a := range actions {
 		if err := guard.CheckAction(a); err != nil {
 			return nil, err
 		}
-		if err := s.act(a, c.Owner, res); err != nil {
+		if err := s.act(a, c.Owner, len(actions) == 1, res); err != nil {
 			return nil, err
 		}
 	}
-	return res, nil
+	return res, s.checkStaged("kv.txn", before)
 }
 
 func (s *stage) holds(c *command.KVCondition) bool {
@@ -56,7 +57,8 @@ func (s *stage) holds(c *command.KVCondition) bool {
 	return true
 }
 
-func (s *stage) act(a *command.KVAction, owner *command.KVOwner, res *command.KVResult) error {
+// act stages an action. One that is alone in its transaction stages nothing if it fails.
+func (s *stage) act(a *command.KVAction, owner *command.KVOwner, alone bool, res *command.KVResult) error {
 	const op = "kv.txn"
 	if a.GetGet() {
 		return s.get(a.Key, res)
@@ -88,6 +90,11 @@ func (s *stage) act(a *command.KVAction, owner *command.KVOwner, res *command.KV
 	}
 	if err := CheckValue(op, a.Key, uint64(len(value))); err != nil {
 		return err
+	}
+	if alone {
+		if err := s.checkQuota(op, a.Key, growth(a.Key, value, old)); err != nil {
+			return err
+		}
 	}
 	_, replaces := a.Act.(*command.KVAction_Put)
 	s.write(a.Key, value, old, replaces, owner)

@@ -74,10 +74,11 @@ func setPerm(tx storage.Tx, op *command.MetaSetPerm) (*command.MetaResult, error
 	return &command.MetaResult{Descriptor_: d}, nil
 }
 
-// markDropping frees the name. It may be repeated, also after the record is gone.
+// markDropping frees the name. It may be repeated, also after the record is gone. It ignores a descriptor that has been
+// in the trash: the caller may have seen the drop before a restore.
 func markDropping(tx storage.Tx, op *command.MetaMarkDropping) (*command.MetaResult, error) {
 	d, ok := Descriptor(tx, op.Kind, op.Id)
-	if !ok || d.Dropping {
+	if !ok || d.Dropping || d.Drops > 0 {
 		return &command.MetaResult{Descriptor_: d}, nil
 	}
 	d.Dropping = true
@@ -92,8 +93,14 @@ func removeDescriptor(tx storage.Tx, op *command.MetaRemoveDescriptor) (*command
 	if !ok {
 		return &command.MetaResult{}, nil
 	}
+	if d.Trash.GetEntry() != "" { // its groups would keep it for ever
+		return &command.MetaResult{}, nil
+	}
 	if !d.Dropping {
 		tx.Delete(nameKey(d.Kind, d.Name))
+	}
+	if d.Trash != nil {
+		tx.Delete(trashKey(d))
 	}
 	tx.Delete(descriptorKey(d.Kind, d.Id))
 	return &command.MetaResult{Descriptor_: d}, nil

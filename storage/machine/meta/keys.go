@@ -15,7 +15,7 @@ import (
 //	t<hash>             MetaToken
 //	j<hash><key hash>   MetaToken: the use of a token by one node
 //	g<id>               MetaGroup
-//	d<kind><name>       the id of the descriptor with that name
+//	d<kind><name>       the id of the descriptor with that name; see also trashKey
 //	i<kind><id>         MetaDescriptor
 //	a                   MetaAuth
 //	u<name>             MetaUser

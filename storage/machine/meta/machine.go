@@ -69,6 +69,12 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return removeDescriptor(tx, op.RemoveDescriptor)
 	case *command.MetaCommand_SetPerm:
 		return setPerm(tx, op.SetPerm)
+	case *command.MetaCommand_EnterTrash:
+		return enterTrash(tx, op.EnterTrash), nil
+	case *command.MetaCommand_LeaveTrash:
+		return leaveTrash(tx, op.LeaveTrash)
+	case *command.MetaCommand_LeftTrash:
+		return leftTrash(tx, op.LeftTrash), nil
 	case *command.MetaCommand_Finalize:
 		return finalize(tx, op.Finalize)
 	case *command.MetaCommand_AddGroup:

@@ -24,9 +24,11 @@ type seen struct {
 
 func (m *seen) fields() fields { return fields{&m.untilMs, &m.epoch, &m.sequence} }
 
-// dedupe marks the parts that were published before and remembers the others. After an error it has written nothing.
-func (s *step) dedupe(set *command.TopicSettings, parts []*command.TopicPart, duplicate []bool) (err error) {
-	rows := map[string]*seen{}
+// dedupe marks the parts that were published before, and returns what to remember of the others. It writes nothing.
+func (s *step) dedupe(
+	set *command.TopicSettings, parts []*command.TopicPart, duplicate []bool,
+) (rows map[string]*seen, err error) {
+	rows = map[string]*seen{}
 	recall := func(kind uint64, name []byte) *seen {
 		k := append(key(rowSeen, s.topic, kind), name...)
 		m := rows[string(k)]
@@ -40,7 +42,7 @@ func (s *step) dedupe(set *command.TopicSettings, parts []*command.TopicPart, du
 	for i, part := range parts {
 		if len(part.Producer) > 0 {
 			if duplicate[i], err = recall(seenProducer, part.Producer).advance(part, s.now()); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		if len(part.Id) > 0 && !duplicate[i] {
@@ -50,13 +52,16 @@ func (s *step) dedupe(set *command.TopicSettings, parts []*command.TopicPart, du
 			}
 		}
 	}
+	return rows, nil
+}
+
+func (s *step) remember(rows map[string]*seen) {
 	for _, k := range slices.Sorted(maps.Keys(rows)) {
 		m := rows[k]
 		if m.fields().store(s, []byte(k)); !m.stored {
 			s.schedule(m.untilMs, []byte(k))
 		}
 	}
-	return nil
 }
 
 // advance counts a message of a producer. One that is new, or has a new epoch, may begin with any sequence number.

@@ -69,11 +69,15 @@ func (s *step) now() uint64 { return uint64(s.Clock()) }
 func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
-		err = s.publish(op.Publish)
+		err = s.publish(op.Publish, c.Quotas)
 	case *command.TopicCommand_Set:
 		err = s.set(op.Set)
 	case *command.TopicCommand_Drop:
 		err = s.drop(s.topic, op.Drop.OnlyIfEmpty)
+	case *command.TopicCommand_Safeguards:
+		err = s.setSafeguards(op.Safeguards)
+	case *command.TopicCommand_EndTrash:
+		err = s.endTrash(op.EndTrash)
 	case *command.TopicCommand_PutGroup:
 		err = s.everywhere(c, func(st *command.TopicState) error { return s.putGroup(st, op.PutGroup) })
 	case *command.TopicCommand_DropGroup:

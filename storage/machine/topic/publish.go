@@ -18,7 +18,7 @@ const (
 	Discarded             // its topic was dropped while it was on its way
 )
 
-func (s *step) publish(c *command.TopicPublish) error {
+func (s *step) publish(c *command.TopicPublish, quotas []*command.TopicQuota) error {
 	duplicate := make([]bool, len(c.Parts))
 	if !s.parcel {
 		st, err := StateAt(s, s.topic, c.SettingsVersion)
@@ -28,9 +28,14 @@ func (s *step) publish(c *command.TopicPublish) error {
 		if err := s.checkParts(c.Parts); err != nil {
 			return err
 		}
-		if err := s.dedupe(st.Settings, c.Parts, duplicate); err != nil {
+		rows, err := s.dedupe(st.Settings, c.Parts, duplicate)
+		if err != nil {
 			return err
 		}
+		if err := s.checkQuotas(st, c.Parts, duplicate, quotas); err != nil {
+			return err
+		}
+		s.remember(rows)
 	}
 	s.route(c.Parts, duplicate)
 	return nil
@@ -104,8 +109,9 @@ func (s *step) route(parts []*command.TopicPart, duplicate []bool) {
 	}
 }
 
+// appendPart also appends to a topic in the trash: the part was accepted before the drop, or is a dead letter.
 func (s *step) appendPart(part *command.TopicPart) (offset int64) {
-	st, err := State(s, part.Topic)
+	st, err := Stored(s, part.Topic)
 	if err != nil {
 		return Discarded
 	}
@@ -114,7 +120,12 @@ func (s *step) appendPart(part *command.TopicPart) (offset int64) {
 	head, _ := batch.ReadHead(part.Batch)
 	if due := max(part.DueMs, s.now()+part.DelayMs); due > s.now() {
 		k := key(rowDelayed, part.Topic, newID(s))
-		s.Set(k, encode(&command.TopicPart{Topic: part.Topic, Partition: part.Partition, Batch: part.Batch}))
+		delayed := &command.TopicPart{Topic: part.Topic, Partition: part.Partition, Batch: part.Batch}
+		if st.Settings.Safeguards.GetQuotaBytes() > 0 {
+			delayed.CountedBytes = partSize(part)
+			s.countDelayed(part.Topic, int64(delayed.CountedBytes))
+		}
+		s.Set(k, encode(delayed))
 		s.schedule(due, k)
 		p.Delayed += head.Count
 		return Delayed
@@ -135,6 +146,7 @@ func (s *step) release(k []byte) int {
 		return 0
 	}
 	s.Delete(k)
+	s.countDelayed(part.Topic, -int64(part.CountedBytes))
 	p := ReadPartition(s, part.Topic, part.Partition)
 	head, _ := batch.ReadHead(part.Batch)
 	p.Delayed -= head.Count

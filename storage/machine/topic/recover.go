@@ -49,7 +49,7 @@ func (s *step) alignOutboxes(other storage.GroupState) {
 // copySettings takes the settings and consumer groups of shared topics from a group that knows them better.
 func (s *step) copySettings(other storage.GroupState) {
 	for topic, theirs := range Topics(other) {
-		own, err := State(s, topic)
+		own, err := Stored(s, topic)
 		if err != nil || !slices.Contains(theirs.GetGroups(), s.group) {
 			continue
 		}

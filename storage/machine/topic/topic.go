@@ -2,6 +2,7 @@ package topic
 
 import (
 	"iter"
+	"maps"
 	"slices"
 
 	"missingos/srv/dc"
@@ -12,6 +13,15 @@ import (
 
 // State reads a topic; one that nobody has used has the default settings. dc.NotFound if it was dropped.
 func State(rd storage.Reader, topic uint64) (*command.TopicState, error) {
+	st, err := Stored(rd, topic)
+	if err == nil && st.Settings.Safeguards.InTrash() {
+		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
+	}
+	return st, err
+}
+
+// Stored is [State], but also reads a topic that is in the trash.
+func Stored(rd storage.Reader, topic uint64) (*command.TopicState, error) {
 	if _, dropped := rd.Get(key(rowDropped, topic)); dropped {
 		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
 	}
@@ -57,13 +67,13 @@ func Tended(set *command.TopicSettings) bool {
 	return set.GetRetentionMs() > 0 || set.GetRetentionBytes() > 0 || set.GetCompactMs() > 0
 }
 
-// TendedTopics yields the topics for which [Tended] holds.
+// TendedTopics yields the topics for which [Tended] holds, and those in the trash.
 func TendedTopics(rd storage.Reader) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
 		for k, v := range rd.Scan(under(key(rowTopic))) {
 			st := &command.TopicState{}
 			decode(v, st)
-			if id, _ := splitKey(k); Tended(st.Settings) && !yield(id) {
+			if id, _ := splitKey(k); (Tended(st.Settings) || st.Settings.GetSafeguards().InTrash()) && !yield(id) {
 				return
 			}
 		}
@@ -104,13 +114,22 @@ func (s *step) storeTopic(topic uint64, st *command.TopicState) {
 }
 
 func (s *step) set(c *command.TopicSet) error {
-	st, err := State(s, s.topic)
-	if err == nil && !s.parcel {
-		err = s.checkSettings(st.Settings, c.Settings)
-	}
+	st, err := s.state(s.topic)
 	if err != nil {
 		return err
 	}
+	if !s.parcel {
+		if err := s.checkSettings(st.Settings, c.Settings); err != nil {
+			return err
+		}
+		c.Settings.Safeguards = st.Settings.Safeguards
+	}
+	s.storeSettings(st, c)
+	return nil
+}
+
+// storeSettings replaces the settings here, and has the topic's other groups do so.
+func (s *step) storeSettings(st *command.TopicState, c *command.TopicSet) {
 	for _, g := range s.others(c.Settings) {
 		news := &command.TopicSet{Settings: c.Settings}
 		if !slices.Contains(st.Settings.Groups, g) {
@@ -134,7 +153,6 @@ func (s *step) set(c *command.TopicSet) error {
 		s.schedule(st.ChangedMs+life, key(rowTopic, s.topic))
 	}
 	s.storeTopic(s.topic, st)
-	return nil
 }
 
 func (s *step) checkSettings(old, set *command.TopicSettings) error {
@@ -161,28 +179,36 @@ func (s *step) checkSettings(old, set *command.TopicSettings) error {
 
 // drop does not ask whether outboxes have room: it comes once, and makes room.
 func (s *step) drop(topic uint64, onlyIfEmpty bool) error {
-	st, err := State(s, topic)
+	st, err := s.state(topic)
 	if err != nil {
 		return err
 	}
-	var partitions []Partition
 	messages := uint64(0)
-	for _, v := range s.Scan(under(key(rowPartition, topic))) {
-		var p Partition
-		p.fields().take(v)
-		partitions, messages = append(partitions, p), messages+p.Messages()+p.Delayed
+	for _, p := range Partitions(s, topic) {
+		messages += p.Messages() + p.Delayed
 	}
-	others := s.others(st.Settings)
 	switch {
-	case onlyIfEmpty && len(others) > 0:
+	case onlyIfEmpty && len(s.others(st.Settings)) > 0:
 		return dc.Errorf(dc.NotEmpty, "", "", "the topic has partitions in several groups, which cannot be found empty at one moment; echo drop > .dc/ctl removes it")
 	case onlyIfEmpty && (messages > 0 || st.ConsumerGroups > 0):
 		return dc.Errorf(dc.NotEmpty, "", "", "the topic has %d messages and %d consumer groups; echo drop > .dc/ctl removes it with them", messages, st.ConsumerGroups)
+	case st.Settings.Safeguards.UsesTrash() && !s.parcel:
+		s.topic = topic // a tick names none
+		s.storeSafeguards(st, st.Settings.Safeguards.Trashed(s.Clock()))
+	default:
+		s.destroy(topic, st)
 	}
-	for _, g := range others {
+	return nil
+}
+
+// destroy deletes a topic for good.
+func (s *step) destroy(topic uint64, st *command.TopicState) {
+	for _, g := range s.others(st.Settings) {
 		s.post(g, &command.TopicCommand{Topic: topic, Op: &command.TopicCommand_Drop{Drop: &command.TopicDrop{}}})
 	}
-	for _, p := range partitions {
+	partitions := Partitions(s, topic)
+	for _, n := range slices.Sorted(maps.Keys(partitions)) {
+		p := partitions[n]
 		s.discardLog(&p.Head)
 		s.discardLog(&p.Clean)
 		s.discardLog(&p.draft)
@@ -196,5 +222,4 @@ func (s *step) drop(topic uint64, onlyIfEmpty bool) error {
 	s.Delete(key(rowTopic, topic))
 	s.Set(key(rowDropped, topic), nil)
 	s.Emit(Changed{topic})
-	return nil
 }

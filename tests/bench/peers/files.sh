@@ -29,7 +29,7 @@ gluster_fs() {
 }
 
 # One filer, which is not replicated.
-seaweed_fs() {
+seaweed_servers() {
 	local masters=127.0.0.1:9331,127.0.0.1:9332,127.0.0.1:9333
 	for i in 1 2 3; do
 		mkdir m$i v$i
@@ -40,6 +40,18 @@ seaweed_fs() {
 	weed filer -ip=127.0.0.1 -master=$masters -defaultStoreDir="$PWD" >filer.log 2>&1 &
 	soon curl -sf 127.0.0.1:9331/dir/assign
 	soon curl -sf 127.0.0.1:8888
+}
+
+# It mounts nothing, and serves on the Unix socket s3.
+seaweed_s3() {
+	seaweed_servers
+	AWS_ACCESS_KEY_ID=bench AWS_SECRET_ACCESS_KEY=bench-secret \
+		weed s3 -ip.bind=127.0.0.1 -filer=127.0.0.1:8888 -localSocket="$PWD/s3" >s3.log 2>&1 &
+	soon curl -s --unix-socket s3 http://127.0.0.1/
+}
+
+seaweed_fs() {
+	seaweed_servers
 	for m in 1 2; do weed mount -filer=127.0.0.1:8888 -dir="$PWD/mnt/$m" -cacheDir="$PWD/cache$m" -localSocket="$PWD/socket$m" >mount$m.log 2>&1 & done
 }
 
@@ -51,7 +63,9 @@ juice_fs() {
 }
 
 "$1" >&2
-for m in 1 2; do soon mountpoint mnt/$m; done
-soon dd if=/dev/zero of=mnt/1/first bs=1M count=1 conv=fsync
+if [[ $1 = *_fs ]]; then
+	for m in 1 2; do soon mountpoint mnt/$m; done
+	soon dd if=/dev/zero of=mnt/1/first bs=1M count=1 conv=fsync
+fi
 echo ready
 sleep infinity

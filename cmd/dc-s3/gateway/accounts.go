@@ -1,0 +1,77 @@
+package gateway
+
+import (
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/versity/versitygw/auth"
+
+	"missingos/srv/s3state"
+)
+
+// accounts gives versitygw the secrets of keys, and the store their users.
+type accounts struct {
+	auth.IAMServiceSingle // refuses the administrative calls
+
+	state s3state.State
+	log   *slog.Logger
+
+	mu     sync.Mutex
+	recent map[string]account // by key; only valid keys are added
+}
+
+type account struct {
+	s3state.User
+	secret string
+	read   time.Time
+}
+
+// GetUserAccount gives every key the role for which versitygw makes no decisions of its own.
+func (a *accounts) GetUserAccount(id string) (auth.Account, error) {
+	found, err := a.find(id)
+	return auth.Account{Access: id, Secret: found.secret, Role: auth.RoleAdmin}, err
+}
+
+// ResolveAccounts is asked about the grantees of a new ACL.
+func (a *accounts) ResolveAccounts(grantees []string) ([]string, error) {
+	if len(grantees) > 0 {
+		return nil, errNoGrants
+	}
+	return nil, nil
+}
+
+func (a *accounts) find(id string) (account, error) {
+	a.mu.Lock()
+	found := a.recent[id]
+	a.mu.Unlock()
+	if time.Since(found.read) < keyLifetime {
+		return found, nil
+	}
+	found.read = time.Now()
+	key, err := a.state.Key(id)
+	if err == nil {
+		found.secret = key.Secret
+		found.User, err = a.state.User(key.User)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		// While the daemon restarts, nothing is mounted. The client must then try again.
+		if _, err = os.Stat(a.state.Path()); err == nil {
+			return account{}, auth.ErrNoSuchUser
+		}
+	}
+	if err != nil {
+		a.log.Warn("cannot read a key", "err", err)
+		return account{}, errUnavailable
+	}
+	if found.Disabled || found.UID != key.UID {
+		return account{}, auth.ErrNoSuchUser
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.recent[key.ID] = found
+	return found, nil
+}

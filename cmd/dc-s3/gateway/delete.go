@@ -1,0 +1,213 @@
+package gateway
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/versity/versitygw/s3err"
+	"github.com/versity/versitygw/s3response"
+	"golang.org/x/sys/unix"
+)
+
+const maxDeletions = 1000
+
+func (s *store) DeleteObject(ctx context.Context, in *s3.DeleteObjectInput) (*s3.DeleteObjectOutput, error) {
+	return &s3.DeleteObjectOutput{}, s.serve(ctx, *in.Bucket, func(r *request) error {
+		return r.delete(types.ObjectIdentifier{
+			Key: in.Key, VersionId: in.VersionId,
+			ETag: in.IfMatch, LastModifiedTime: in.IfMatchLastModifiedTime, Size: in.IfMatchSize,
+		})
+	})
+}
+
+func (s *store) DeleteObjects(ctx context.Context, in *s3.DeleteObjectsInput) (s3response.DeleteResult, error) {
+	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.DeleteResult, _ error) {
+		if len(in.Delete.Objects) > maxDeletions {
+			return out, s3err.GetAPIError(s3err.ErrMalformedXML)
+		}
+		for _, id := range in.Delete.Objects {
+			switch err := r.translate(r.delete(id)); {
+			case errors.Is(err, errUnavailable): // each further key would wait as long
+				return out, err
+			case err != nil:
+				out.Error = append(out.Error, s3err.ObjectDeleteError(id.Key, id.VersionId, err))
+			default:
+				out.Deleted = append(out.Deleted, types.DeletedObject{Key: id.Key, VersionId: id.VersionId})
+			}
+		}
+		return out, nil
+	})
+}
+
+func deleteCondition(id types.ObjectIdentifier) condition {
+	if id.ETag == nil && id.Size == nil && id.LastModifiedTime == nil {
+		return nil
+	}
+	return func(o *object) error {
+		if o != nil && (id.ETag != nil && !o.matches(*id.ETag) || id.Size != nil && *id.Size != o.st.Size ||
+			id.LastModifiedTime != nil && id.LastModifiedTime.Unix() != o.st.Mtim.Sec) {
+			return s3err.GetAPIError(s3err.ErrPreconditionFailed)
+		}
+		return nil
+	}
+}
+
+// delete removes an object. It succeeds if there is none.
+func (r *request) delete(id types.ObjectIdentifier) error {
+	if id.Key == nil {
+		return errBadKey
+	}
+	path, name, err := splitKey(*id.Key)
+	if err := cmp.Or(err, checkVersion(id.VersionId)); err != nil {
+		return err
+	}
+	dir, err := r.bucket.open(path, unix.O_PATH|unix.O_DIRECTORY)
+	if err == nil {
+		defer dir.Close()
+		if name == "" {
+			err = r.unmarkDirectory(dir, path, deleteCondition(id))
+		} else {
+			err = r.unlink(dir, name, deleteCondition(id))
+		}
+	}
+	if err == nil {
+		err = r.syncDir(dir)
+		r.prune(path)
+	}
+	if absent(err) {
+		return nil
+	}
+	return err
+}
+
+func (r *request) unlink(dir file, name string, when condition) error {
+	l, err := r.lock(dir, name)
+	if err != nil {
+		return err
+	}
+	defer l.release()
+	if err := fence(dir, name); err != nil {
+		return err
+	}
+	if st, err := dir.stat(name); err != nil || !isRegular(st) {
+		return err
+	}
+	if err := cmp.Or(r.check(when, dir, name), l.confirm()); err != nil {
+		return err
+	}
+	if when != nil {
+		return unlinkFenced(dir, name, l)
+	}
+	return unix.Unlinkat(dir.fd(), name, 0)
+}
+
+// unlinkFenced moves a file into a directory that the lock's next holder removes. However long this request is paused,
+// it can thus remove only the file that it has checked.
+func unlinkFenced(dir file, name string, l *lock) error {
+	if err := unix.Mkdirat(dir.fd(), stagingName(name), 0o777); err != nil {
+		return err
+	}
+	staging, err := dir.open(stagingName(name), unix.O_PATH|unix.O_DIRECTORY)
+	if err == nil {
+		defer staging.Close()
+		err = l.confirm()
+	}
+	if err == nil {
+		err = unix.Renameat(dir.fd(), name, staging.fd(), name)
+		// What a failure leaves is hidden, and goes with the next change of this key.
+		_ = unix.Unlinkat(staging.fd(), name, 0)
+		_ = unix.Unlinkat(dir.fd(), stagingName(name), unix.AT_REMOVEDIR)
+	}
+	if absent(err) {
+		return errUnavailable
+	}
+	return err
+}
+
+func (r *request) unmarkDirectory(dir file, path string, when condition) error {
+	l, err := r.lock(r.bucket, path)
+	if err != nil {
+		return err
+	}
+	defer l.release()
+	if err := r.check(when, r.bucket, path); err != nil {
+		return err
+	}
+	return dir.setXattr(recordXattr, nil)
+}
+
+// prune removes a directory and those above it, as far as they are empty and the next PUT would make them the same.
+func (r *request) prune(path string) {
+	for path != "" && r.pruneOne(path) {
+		path, _ = parentOf(path)
+	}
+}
+
+func (r *request) pruneOne(path string) bool {
+	above, name := parentOf(path)
+	parent, err := r.bucket.open(above, unix.O_PATH|unix.O_DIRECTORY)
+	if err != nil {
+		return false
+	}
+	defer parent.Close()
+	dir, err := parent.open(name, unix.O_DIRECTORY)
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+	if !dir.empty() {
+		return false
+	}
+	l, err := r.lock(r.bucket, path) // it must not become an object meanwhile
+	if err != nil {
+		return false
+	}
+	defer l.release()
+	return r.implicit(dir, parent) && unix.Unlinkat(parent.fd(), name, unix.AT_REMOVEDIR) == nil
+}
+
+// empty reads as little of a directory as it can.
+func (f file) empty() bool {
+	for buf := make([]byte, 512); ; {
+		n, err := unix.ReadDirent(f.fd(), buf)
+		if err != nil || n == 0 {
+			return err == nil
+		}
+		if _, found, _ := unix.ParseDirent(buf[:n], 1, nil); found > 0 {
+			return false
+		}
+	}
+}
+
+// implicit tells whether a directory is the user's, is not an object, and has no permissions or settings of its own.
+func (r *request) implicit(dir, parent file) bool {
+	st, err1 := dir.stat("")
+	marker, err2 := dir.xattr(recordXattr)
+	access, err3 := dir.xattr(accessACL)
+	passed, err4 := dir.xattr(defaultACL)
+	inherited, err5 := parent.xattr(defaultACL)
+	return cmp.Or(err1, err2, err3, err4, err5) == nil && int(st.Uid) == r.user.UID && marker == nil &&
+		bytes.Equal(access, inherited) && bytes.Equal(passed, inherited) &&
+		(inherited != nil || st.Mode&0o1777 == 0o777&^Umask) && !hasSettings(dir)
+}
+
+func hasSettings(dir file) bool {
+	ctl, err := dir.open(".dc/ctl", unix.O_RDONLY)
+	if err != nil {
+		return !absent(err)
+	}
+	defer ctl.Close()
+	text, err := io.ReadAll(ctl)
+	for line := range strings.Lines(string(text)) {
+		if !strings.HasPrefix(line, "#") {
+			return true
+		}
+	}
+	return err != nil
+}

@@ -1,0 +1,190 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"mime"
+	"path"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/versity/versitygw/backend"
+	"github.com/versity/versitygw/s3err"
+	"github.com/versity/versitygw/s3response"
+)
+
+func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
+	return answer(ctx, s, *in.Bucket, func(r *request) (*s3.GetObjectOutput, error) {
+		if err := checkVersion(in.VersionId); err != nil {
+			return nil, err
+		}
+		o, err := r.openObject(r.bucket, *in.Key)
+		if err != nil {
+			return nil, err
+		}
+		out, err := o.get(in)
+		if err != nil {
+			r.http.Response.Header.Set("ETag", o.ETag) // a 304 must have it
+			o.Close()
+		}
+		return out, err
+	})
+}
+
+func (o *object) get(in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
+	err := backend.EvaluatePreconditions(o.ETag, o.modified(), backend.PreConditions{
+		IfMatch: in.IfMatch, IfNoneMatch: in.IfNoneMatch, IfModSince: in.IfModifiedSince,
+		IfUnmodeSince: inclusive(in.IfUnmodifiedSince),
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := s3.GetObjectOutput{
+		ETag: &o.ETag, LastModified: new(o.modified()), AcceptRanges: new("bytes"), Metadata: o.Metadata,
+		ContentType:     new(cmp.Or(o.Type, mime.TypeByExtension(path.Ext(*in.Key)), "binary/octet-stream")),
+		ContentEncoding: &o.Encoding, ContentDisposition: &o.Disposition, ContentLanguage: &o.Language,
+		CacheControl: &o.Cache, ExpiresString: &o.Expires,
+	}
+	offset, length, partial, err := backend.ParseObjectRange(o.st.Size, *in.Range)
+	if in.PartNumber != nil {
+		offset, length, out.PartsCount, err = o.part(*in.PartNumber)
+		partial = length > 0
+	}
+	if err != nil {
+		return nil, err
+	}
+	if partial {
+		out.ContentRange = new(fmt.Sprintf("bytes %d-%d/%d", offset, offset+length-1, o.st.Size))
+	}
+	if len(o.Tags) > 0 {
+		out.TagCount = new(int32(len(o.Tags)))
+	}
+	var sum checksum
+	if out.PartsCount != nil {
+		sum = o.Checksum.ofPart(*in.PartNumber)
+	} else if in.ChecksumMode == types.ChecksumModeEnabled && length == o.st.Size {
+		sum = o.Checksum
+	}
+	content := o.section(offset, length)
+	if length > rehashedBytes {
+		content.Reader = &download{content.Reader, o, length}
+	}
+	out.ContentLength, out.Body, out.ChecksumType = &length, content, sum.Type
+	return new(withChecksum(out, sum)), nil
+}
+
+// A download withholds its last bytes if the file was edited meanwhile, so that the client does not keep a mixture.
+type download struct {
+	from io.Reader
+	o    *object
+	left int64
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	n, err := d.from.Read(p)
+	if d.left -= int64(n); n > 0 && d.left == 0 {
+		if st, err := d.o.stat(""); err != nil || st.Mtim != d.o.st.Mtim {
+			return 0, cmp.Or(err, errSourceChanged)
+		}
+	}
+	return n, err
+}
+
+// inclusive corrects If-Unmodified-Since for versitygw, which fails it for an object of that very second.
+func inclusive(t *time.Time) *time.Time {
+	if t == nil {
+		return nil
+	}
+	return new(t.Add(time.Nanosecond))
+}
+
+// part gives the range of a part. An object that was put whole is its own first part, and has no count.
+func (o *object) part(number int32) (offset, length int64, count *int32, _ error) {
+	ends := o.upload().Parts
+	if len(ends) > 0 {
+		count = new(int32(len(ends)))
+	} else {
+		ends = []int64{o.st.Size}
+	}
+	if int(number) > len(ends) {
+		return 0, 0, nil, s3err.GetInvalidPartNumberRangeErr(int32(len(ends)), number)
+	}
+	if number > 1 {
+		offset = ends[number-2]
+	}
+	return offset, max(ends[number-1]-offset, 0), count, nil
+}
+
+func (s *store) HeadObject(ctx context.Context, in *s3.HeadObjectInput) (*s3.HeadObjectOutput, error) {
+	got, err := s.GetObject(ctx, &s3.GetObjectInput{
+		Bucket: in.Bucket, Key: in.Key, VersionId: in.VersionId, Range: in.Range, PartNumber: in.PartNumber,
+		IfMatch: in.IfMatch, IfNoneMatch: in.IfNoneMatch, ChecksumMode: in.ChecksumMode,
+		IfModifiedSince: in.IfModifiedSince, IfUnmodifiedSince: in.IfUnmodifiedSince,
+	})
+	if err != nil {
+		return nil, err
+	}
+	got.Body.Close()
+	return new(withChecksum(s3.HeadObjectOutput{
+		ETag: got.ETag, LastModified: got.LastModified, AcceptRanges: got.AcceptRanges, Metadata: got.Metadata,
+		ContentType: got.ContentType, ContentEncoding: got.ContentEncoding, ContentLanguage: got.ContentLanguage,
+		ContentDisposition: got.ContentDisposition, CacheControl: got.CacheControl, ExpiresString: got.ExpiresString,
+		ContentLength: got.ContentLength, ContentRange: got.ContentRange, PartsCount: got.PartsCount,
+		TagCount: got.TagCount, ChecksumType: got.ChecksumType,
+	}, checksumOf(got, ""))), nil
+}
+
+func (s *store) GetObjectAttributes(
+	ctx context.Context, in *s3.GetObjectAttributesInput,
+) (out s3response.GetObjectAttributesResponse, _ error) {
+	head, err := s.HeadObject(ctx, &s3.HeadObjectInput{
+		Bucket: in.Bucket, Key: in.Key, VersionId: in.VersionId, Range: new(""),
+		ChecksumMode: types.ChecksumModeEnabled,
+	})
+	if err != nil {
+		return out, err
+	}
+	out.ETag, out.ObjectSize = backend.TrimEtag(head.ETag), head.ContentLength
+	out.LastModified, out.StorageClass = head.LastModified, types.StorageClassStandard
+	if sum := checksumOf(head, ""); sum.Algorithm != "" {
+		out.Checksum = new(withChecksum(types.Checksum{ChecksumType: head.ChecksumType}, sum))
+	}
+	return out, nil
+}
+
+// withStored runs do on an object whose ETag does not matter.
+func (s *store) withStored(ctx context.Context, bucket, key, version string, do func(*object) error) error {
+	return s.serve(ctx, bucket, func(r *request) error {
+		if err := checkVersion(&version); err != nil {
+			return err
+		}
+		o, err := openStored(r.bucket, key)
+		if err != nil {
+			return err
+		}
+		defer o.Close()
+		return do(o)
+	})
+}
+
+func (s *store) GetObjectTagging(ctx context.Context, bucket, key, version string) (tags map[string]string, err error) {
+	err = s.withStored(ctx, bucket, key, version, func(o *object) error {
+		tags = o.Tags
+		return nil
+	})
+	return tags, err
+}
+
+func (s *store) PutObjectTagging(ctx context.Context, bucket, key, version string, tags map[string]string) error {
+	return s.withStored(ctx, bucket, key, version, func(o *object) error {
+		o.Tags = tags
+		return cmp.Or(storeJSON(o.file, recordXattr, o.record), o.Sync())
+	})
+}
+
+func (s *store) DeleteObjectTagging(ctx context.Context, bucket, key, version string) error {
+	return s.PutObjectTagging(ctx, bucket, key, version, nil)
+}

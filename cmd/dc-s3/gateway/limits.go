@@ -1,0 +1,22 @@
+package gateway
+
+import "time"
+
+// Umask is the umask that the process must have.
+const Umask = 0o022
+
+// These are listed in docs/man/dc-s3.md.
+const (
+	maxConnections   = 1024
+	maxRequests      = 256 // each has a thread
+	maxKeyBytes      = 1024
+	maxPutBytes      = 5 << 30
+	maxDocumentBytes = 4 << 20 // of a request's XML
+	maxPartChecksums = 400     // more might not fit into an attribute
+	maxHashedBytes   = maxPutBytes
+
+	idleTimeout = time.Minute      // for each read or write of a connection
+	lockTimeout = 30 * time.Second // longer than the locks of a dead node last
+	pageTimeout = 10 * time.Second // a page of a listing ends after this
+	keyLifetime = time.Second      // of a key and its user in memory
+)

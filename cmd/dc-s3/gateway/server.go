@@ -1,0 +1,162 @@
+package gateway
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/valyala/fasthttp"
+	"github.com/versity/versitygw/s3api"
+	"github.com/versity/versitygw/s3api/middlewares"
+	"github.com/versity/versitygw/s3api/utils"
+	"github.com/versity/versitygw/s3err"
+
+	"missingos/srv/s3state"
+)
+
+const (
+	region          = "us-east-1"
+	shutdownTimeout = 8 * time.Second // less than the job's grace period
+	drainTimeout    = 5 * time.Second
+)
+
+// Config is what a server needs. Mount and Log are required.
+type Config struct {
+	Mount string
+	NoTLS bool
+	Hosts []string // the names and addresses in its certificate
+	Log   *slog.Logger
+}
+
+// A Server is the endpoint on one node. It keeps no state of its own.
+type Server struct {
+	app *fiber.App
+	tls *tls.Config // nil for plain HTTP
+}
+
+// New makes a server. `dcctl s3 start` must have created the state.
+func New(cfg Config) (*Server, error) {
+	s := newStore(s3state.State{Mount: cfg.Mount}, cfg.Log)
+	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
+	api, err := s3api.New(s, unusedRoot, region, s.accounts, nil, nil, nil, nil,
+		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
+		s3api.WithMiddleware("/", aroundRequest))
+	if err != nil {
+		return nil, err
+	}
+	// versitygw exports no way to pass a listener, a TLS configuration or timeouts to its HTTP server.
+	app := reflect.ValueOf(api).Elem().FieldByName("app")
+	if !app.IsValid() || app.Type() != reflect.TypeFor[*fiber.App]() {
+		return nil, errors.New("this version of versitygw has no field app in its server")
+	}
+	server := &Server{app: (*fiber.App)(app.UnsafePointer())}
+	server.app.Server().DisablePreParseMultipartForm = true // it would store forms before they are authenticated
+	server.app.Server().WriteBufferSize = 16 << 10          // a TLS record
+	if !cfg.NoTLS {
+		server.tls, err = newTLSConfig(s.state, cfg)
+	}
+	return server, err
+}
+
+// Serve serves until ctx ends, and then lets the running requests finish.
+func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	l = listener{l, s.tls}
+	ended := make(chan error, 1)
+	go func() { ended <- s.app.Listener(l, fiber.ListenConfig{DisableStartupMessage: true}) }()
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+	}
+	_ = s.app.ShutdownWithTimeout(shutdownTimeout) // a request that is cut off has not been acknowledged
+	l.Close()
+	return <-ended
+}
+
+// aroundRequest refuses what versitygw would wrongly accept, and leaves the connection ready for the next request.
+func aroundRequest(c fiber.Ctx) error {
+	if stream := c.Request().BodyStream(); stream != nil {
+		body := &requestBody{stream: stream}
+		utils.ContextKeyBodyReader.Set(c, body)
+		defer body.drain(c.RequestCtx())
+	}
+	if refusal := checkHeaders(c.RequestCtx()); refusal != nil {
+		c.Response().Header.SetContentType(fiber.MIMEApplicationXML)
+		return c.Status(refusal.StatusCode()).Send(refusal.XMLBody(utils.EnsureRequestIDs(c)))
+	}
+	err := c.Next()
+	if c.Response().StatusCode() == http.StatusServiceUnavailable {
+		c.Response().SetConnectionClose() // the retry may then reach another node
+	}
+	return err
+}
+
+func checkHeaders(c *fasthttp.RequestCtx) s3err.S3Error {
+	for name := range c.Request.Header.All() {
+		switch name := strings.ToLower(string(name)); {
+		case strings.HasPrefix(name, "x-amz-server-side-encryption"):
+			return notImplemented("Server-side encryption is not supported. Encrypt in the client.")
+		case strings.HasPrefix(name, "x-amz-object-lock-"):
+			return errNoLocks
+		case name == "x-amz-write-offset-bytes", name == "x-amz-rename-source":
+			return notImplemented("The header " + name + " is not supported.")
+		}
+	}
+	switch length := c.Request.Header.ContentLength(); {
+	case isUpload(c):
+	case length == -1:
+		return s3err.GetAPIError(s3err.ErrMissingContentLength)
+	case length > maxDocumentBytes:
+		return s3err.GetMaxMessageLengthExceeded(maxDocumentBytes)
+	}
+	return nil
+}
+
+// isUpload tells whether versitygw streams a request's body. It reads all others into memory.
+func isUpload(c *fasthttp.RequestCtx) bool {
+	args := c.QueryArgs()
+	if !namesObject(c) {
+		return c.IsPost() && !args.Has("delete")
+	}
+	return c.IsPut() && len(c.Request.Header.Peek("X-Amz-Copy-Source")) == 0 &&
+		!args.Has("tagging") && !args.Has("acl") && !args.Has("retention") && !args.Has("legal-hold")
+}
+
+func namesObject(c *fasthttp.RequestCtx) bool {
+	return strings.Contains(strings.Trim(string(c.Path()), "/"), "/")
+}
+
+// A requestBody remembers its end. fasthttp's stream would wait for a further chunk.
+type requestBody struct {
+	stream io.Reader
+	err    error
+}
+
+func (b *requestBody) Read(p []byte) (n int, _ error) {
+	if b.err == nil {
+		n, b.err = b.stream.Read(p)
+	}
+	return n, b.err
+}
+
+// drain reads the rest of the body. Most clients see a refusal only when they have sent all of it.
+func (b *requestBody) drain(c *fasthttp.RequestCtx) {
+	if c.Request.BodyStream() == nil { // it has been read into memory
+		return
+	}
+	for began := time.Now(); b.err == nil && time.Since(began) < drainTimeout; {
+		_, _ = io.CopyN(io.Discard, b, 8<<10)
+	}
+	if b.err != io.EOF {
+		c.SetConnectionClose()
+	}
+}

@@ -1,0 +1,94 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A TreeCloner copies trees without copying their blocks. client.Data is one.
+type TreeCloner interface {
+	CloneTree(ctx context.Context, c file.TreeClone) error
+}
+
+// usualPath is where tasks have this filesystem, wherever their node has mounted it.
+const usualPath = "/dc/data"
+
+// cloneTree runs the command clone. Its ctx has no deadline.
+func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
+	service, ok := f.cfg.Service.(TreeCloner)
+	if !ok {
+		return dc.Errorf(dc.Unsupported, "clone", "", "the service has no clones")
+	}
+	c, err := parseClone(dir, cmp.Or(f.cfg.Path, usualPath), args)
+	if err != nil {
+		return err
+	}
+	if who, _ := dc.PrincipalOf(ctx); (c.Base != dir || !filepath.IsLocal(c.Source)) && !seesAllFiles(who) {
+		return dc.Errorf(dc.Denied, "clone", args[0],
+			"a process that has only a part of /dc/data mounted must give a relative path without \"..\"")
+	}
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if err := f.publishDirty(bounded); err != nil {
+		return err
+	}
+	first, err := f.reserveIn(bounded, dir, file.Amount{Files: 1}) // a full quota refuses before anything is copied
+	if first.release(); err != nil {
+		return err
+	}
+	var room reservation
+	defer func() { room.releaseCounted(ctx) }()
+	c.Admit = func(size file.Amount) (err error) {
+		room, err = f.reserveClone(ctx, dir, size)
+		return err
+	}
+	return service.CloneTree(synth.WithinGrants(ctx), c)
+}
+
+// parseClone reads the arguments of clone in the ctl file of dir. mounted is the path of the filesystem's root.
+func parseClone(dir file.Ino, mounted string, args []string) (c file.TreeClone, err error) {
+	if len(args) != 2 {
+		return c, expected("a source and a new name; write a space in them as %20")
+	}
+	source, badSource := unescapeName(args[0])
+	name, badName := unescapeName(args[1])
+	if err := cmp.Or(badSource, badName); err != nil {
+		return c, err
+	}
+	c = file.TreeClone{Base: dir, Source: path.Clean(source), Dir: dir, Name: name}
+	if !path.IsAbs(c.Source) {
+		return c, nil
+	}
+	for _, root := range []string{mounted, usualPath} {
+		if below, err := filepath.Rel(root, c.Source); err == nil && filepath.IsLocal(below) {
+			c.Base, c.Source = file.Root, below
+			return c, nil
+		}
+	}
+	return c, dc.Errorf(dc.CrossDevice, "clone", source, "the source is outside %s; use cp", mounted)
+}
+
+// seesAllFiles tells whether a process has the root of this filesystem mounted. If not, as in a container with one
+// directory as a volume, a path that the daemon follows must not lead it out. A task is kept to its grants.
+func seesAllFiles(who dc.Principal) bool {
+	if who.Job != "" {
+		return true
+	}
+	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", who.PID))
+	for line := range strings.Lines(string(mounts)) {
+		before, _, ours := strings.Cut(line, " - fuse.dc ")
+		if fields := strings.Fields(before); ours && len(fields) > 3 && (fields[3] == "/" || fields[3] == "/data") {
+			return true
+		}
+	}
+	return false
+}

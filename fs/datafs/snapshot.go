@@ -1,0 +1,59 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A Snapshotter keeps the snapshots of directory trees. client.Data is one.
+type Snapshotter interface {
+	TakeSnapshot(ctx context.Context, s file.Snapshot) (file.Snapshot, error)
+	DropSnapshot(ctx context.Context, dir file.Ino, name string) error
+	Snapshots(ctx context.Context, dir file.Ino) ([]file.Snapshot, error)
+	FindSnapshot(ctx context.Context, dir file.Ino, name string) (file.Snapshot, error)
+	InSnapshot(id file.SnapshotID) file.SnapshotReader
+}
+
+// publishDirty publishes what has been written on this node, so that a snapshot or a clone has it.
+func (f *FS) publishDirty(ctx context.Context) error {
+	f.mu.Lock()
+	open := slices.Collect(maps.Values(f.inodes))
+	f.mu.Unlock()
+	dirty := slices.DeleteFunc(open, func(n *inode) bool { return !n.dirtySince(0) })
+	return unlessRefused(f.publishFiles(ctx, dirty))
+}
+
+func (f *FS) takeSnapshot(ctx context.Context, dir file.Ino, args []string) error {
+	service, name, err := f.snapshotArgs(args)
+	if err != nil {
+		return err
+	}
+	if err := f.publishDirty(ctx); err != nil {
+		return err
+	}
+	_, err = service.TakeSnapshot(ctx, file.Snapshot{Root: dir, Name: name})
+	return err
+}
+
+func (f *FS) dropSnapshot(ctx context.Context, dir file.Ino, args []string) error {
+	service, name, err := f.snapshotArgs(args)
+	if err != nil {
+		return err
+	}
+	return service.DropSnapshot(ctx, dir, name)
+}
+
+func (f *FS) snapshotArgs(args []string) (_ Snapshotter, name string, err error) {
+	service, ok := f.cfg.Service.(Snapshotter)
+	if !ok {
+		return nil, "", dc.Errorf(dc.Unsupported, "snapshot", "", "the service has no snapshots")
+	}
+	if name, err = oneName(args); err == nil && file.HiddenSnapshot(name) {
+		err = dc.Errorf(dc.Invalid, "", name, "a name cannot contain '/'")
+	}
+	return service, name, err
+}

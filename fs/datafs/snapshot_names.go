@@ -1,0 +1,93 @@
+package datafs
+
+import (
+	"context"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// maxSnapshotNames is how many names in snapshots a connection remembers. With more it starts again.
+const maxSnapshotNames = 8 * dirPage
+
+// A snapshotName always names the same file. For the name of a snapshot that takes the version of its live directory,
+// which grows before a drop returns.
+type snapshotName struct {
+	dir     snapshotFile
+	version uint64
+	name    string
+}
+
+type snapshotEntry struct {
+	snapshot file.SnapshotID
+	attr     file.Attr
+}
+
+// find looks a name up, from memory if the kernel's check of the caller is enough.
+func (s *snapshotFS) find(ctx context.Context, dir snapshotFile, name string) (e snapshotEntry, err error) {
+	key := snapshotName{dir: dir, name: name}
+	if dir.snapshot == 0 {
+		live, err := s.fs.cfg.Service.Stat(ctx, dir.ino, 0)
+		if err != nil {
+			return e, err
+		}
+		key.version = live.Version
+	}
+	s.mu.Lock()
+	e, known := s.names[key]
+	s.mu.Unlock()
+	if who, _ := dc.PrincipalOf(ctx); known && !s.fs.restricted(who) {
+		return e, nil
+	}
+	if e, err = s.ask(ctx, dir, name); err == nil {
+		s.remember(key, e)
+	}
+	return e, err
+}
+
+func (s *snapshotFS) ask(ctx context.Context, dir snapshotFile, name string) (snapshotEntry, error) {
+	if dir.snapshot != 0 {
+		a, err := s.service.InSnapshot(dir.snapshot).Lookup(ctx, dir.ino, name)
+		return snapshotEntry{dir.snapshot, a}, err
+	}
+	found, err := s.service.FindSnapshot(ctx, dir.ino, name)
+	if err != nil {
+		return snapshotEntry{}, err
+	}
+	a, err := s.service.InSnapshot(found.ID).Stat(ctx, found.Root)
+	return snapshotEntry{found.ID, a}, err
+}
+
+func (s *snapshotFS) remember(key snapshotName, e snapshotEntry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.names == nil || len(s.names) >= maxSnapshotNames {
+		s.names = map[snapshotName]snapshotEntry{}
+	}
+	s.names[key] = e
+}
+
+// A snapshotLister lists one directory, with the inode numbers that the kernel sees.
+type snapshotLister struct {
+	*snapshotFS
+	dir snapshotFile
+}
+
+func (l snapshotLister) List(ctx context.Context, _ file.Ino, after string, limit int) (page []file.Entry, err error) {
+	if id := l.dir.snapshot; id != 0 {
+		page, err = l.service.InSnapshot(id).List(ctx, l.dir.ino, after, limit)
+		for i, e := range page {
+			l.remember(snapshotName{dir: l.dir, name: e.Name}, snapshotEntry{id, e.Attr})
+			page[i].Attr.Ino = file.Ino(snapshotFile{id, e.Attr.Ino}.number())
+		}
+		return page, err
+	}
+	all, err := l.service.Snapshots(ctx, l.dir.ino)
+	all = slices.DeleteFunc(all, func(s file.Snapshot) bool { return s.Name <= after })
+	for _, s := range all[:min(len(all), limit)] {
+		number := snapshotFile{s.ID, s.Root}.number()
+		page = append(page, file.Entry{Name: s.Name, Attr: file.Attr{Ino: file.Ino(number), Mode: file.Dir}})
+	}
+	return page, err
+}

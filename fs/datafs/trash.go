@@ -1,0 +1,175 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+const (
+	removalPause = 30 * time.Second // after so long, a process's removals go into a new entry
+	maxRemovers  = 4096
+)
+
+// trashUse is what a node knows about the use of trashes (docs/design/trash.md).
+type trashUse struct {
+	seen atomic.Bool // some directory has one
+
+	mu       sync.Mutex
+	removers map[removerKey]remover
+}
+
+type removerKey struct{ process, uid uint32 }
+
+// A remover is a process that is removing names.
+type remover struct {
+	id          uint64
+	began, last time.Time
+}
+
+func (u *trashUse) note(a file.Attr) {
+	if a.Trash != 0 {
+		u.seen.Store(true)
+	}
+}
+
+func (u *trashUse) remover(ctx context.Context) remover {
+	who, _ := dc.PrincipalOf(ctx)
+	key, now := removerKey{synth.Process(ctx), who.UID}, time.Now()
+	over := func(_ removerKey, r remover) bool { return now.Sub(r.last) > removalPause }
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	r := u.removers[key]
+	if over(key, r) {
+		r = remover{id: rand.Uint64(), began: now}
+		if maps.DeleteFunc(u.removers, over); u.removers == nil || len(u.removers) >= maxRemovers {
+			u.removers = map[removerKey]remover{}
+		}
+	}
+	r.last = now
+	u.removers[key] = r
+	return r
+}
+
+// statAbove reads a directory that may set a trash. It returns the zero Attr for one that is gone.
+func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
+	a, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if err != nil && dc.KindOf(err) == dc.Stale {
+		return file.Attr{}, nil
+	}
+	return a, err
+}
+
+// discardIn finds out where the names of dir go when they are removed. It leaves out the remover.
+func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, _ error) {
+	decided := false
+	stat := func(ino file.Ino) (file.Attr, error) {
+		if !decided {
+			return f.statAbove(ctx, ino)
+		}
+		if a, left := f.cfg.Service.Leased(ino); left > 0 { // the tree may lie in a trash, which is not worth a wait
+			return a, nil
+		}
+		return file.Attr{}, nil
+	}
+	for a, err := range file.Climb(dir, stat) {
+		if err != nil || a.IsTrash {
+			return file.Discard{Final: a.IsTrash}, err
+		}
+		if f.trash.note(a); !decided && a.Settings.Trash > 0 {
+			d.Tree, d.Trash = a.Ino, a.Trash
+		}
+		decided = decided || a.Settings.Trash != 0
+	}
+	return d, nil
+}
+
+// discarding returns the ctx for removing a name of dir, or for replacing it by one of the directory source.
+func (f *FS) discarding(ctx context.Context, dir, source file.Ino) (context.Context, error) {
+	d, err := f.discardIn(ctx, dir)
+	if err != nil || d == (file.Discard{}) {
+		return ctx, err
+	}
+	if d.Trash != 0 {
+		d.Remover = f.trash.remover(ctx).id
+	}
+	if d.Trash != 0 && source != dir {
+		from, err := f.discardIn(ctx, source)
+		if d.Restoring = from.Final; err != nil {
+			return ctx, err
+		}
+	}
+	return file.WithDiscard(ctx, d), nil
+}
+
+// unlink removes a name or an empty directory, into the trash if there is one.
+func (f *FS) unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
+	discarding, err := f.discarding(ctx, dir, dir)
+	if err != nil {
+		return 0, err
+	}
+	var removed file.Attr
+	if rmdir && f.trash.seen.Load() {
+		removed, _ = f.cfg.Service.Lookup(ctx, dir, name) // Unlink reports what is wrong
+	}
+	if gone, err = f.cfg.Service.Unlink(discarding, dir, name, rmdir); err == nil && removed.Trash != 0 {
+		if err := f.reassemble(context.WithoutCancel(ctx), removed.Trash); err != nil {
+			f.cfg.Log.Info("some files of a removed tree stay in its own trash", "inode", uint64(gone), "err", err)
+		}
+	}
+	return gone, err
+}
+
+// unlinkTree removes a name of any kind, into the trash if there is one. The kernel is then shown a directory's new
+// place: rename(2) fails with ESTALE if it is the first to find a directory under another parent.
+func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error) {
+	if ctx, err = f.discarding(ctx, dir, dir); err != nil {
+		return 0, err
+	}
+	var top file.Attr
+	if f.trash.seen.Load() {
+		top, _ = f.cfg.Service.Lookup(ctx, dir, name) // RemoveTree reports what is wrong
+	}
+	gone, err = f.cfg.Service.RemoveTree(ctx, dir, name)
+	if moves, ok := f.cfg.Service.(Moves); ok && err == nil && top.IsDir() && !f.guest && f.kernel.knows(top.Ino) {
+		f.followMove(f.asNode(ctx), moves, top.Ino)
+	}
+	return gone, err
+}
+
+// reassemble follows `rm -rf` of a directory that has a trash. That is now in a trash further up, and its files
+// in its own. They are moved back into it, so that one mv restores the tree. What is not reached in time stays safe.
+func (f *FS) reassemble(ctx context.Context, ino file.Ino) error {
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	trash, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if err != nil || trash.Parent == 0 {
+		return err
+	}
+	began := f.trash.remover(ctx).began.UnixNano()
+	for after := ""; ; {
+		page, err := f.cfg.Service.List(ctx, ino, after, dirPage)
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		for _, e := range page {
+			after = e.Name
+			if _, dated := file.UndatedName(e.Name); dated || e.Attr.Ctime < began {
+				continue
+			}
+			_, err := f.cfg.Service.Rename(ctx, ino, e.Name, trash.Parent, e.Name, unix.RENAME_NOREPLACE)
+			if ctx.Err() != nil {
+				return err
+			}
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package datafs_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// trashShell begins each script. The script starts in a tree with a trash, which another node has at $B.
+const trashShell = `set -eu -o pipefail; trap 'echo "failed: $BASH_COMMAND"; find .dc/trash' ERR
+is() { [ "$1" = "$2" ] || { echo "got '$1', want '$2'"; false; }; }
+fails() { ! "$@" 2> /dev/null; }
+bob() { setpriv --reuid 1002 --regid 1002 --clear-groups "$@"; }
+describe() { (cd $1; find . -printf '%p %M %U %n %T@ %l ' \( -type d -printf '\n' -o -printf '%i %s\n' \)
+	getfattr -hRd -m - .); }
+project() { mkdir -p $1/{src/deep,empty}; seq 5000 > $1/src/deep/big; echo a > $1/a; ln $1/a $1/src/hard
+	ln -s a $1/soft; chmod 750 $1/src; setfacl -m u:7:rx,d:u:8:r $1/src; setfattr -n user.x -v y $1/{a,empty,src}; }
+`
+
+var trashScripts = []struct{ name, script string }{
+	{"rm -rf comes back without earlier removals", `project p; touch p/src/lock; rm p/src/lock; was=$(describe p)
+		rm -rf p; is "$(ls -A $B)" ""; mv $B/.dc/trash/p $B; is "$(describe p)" "$was"; ls .dc/trash/p@*/src/lock`},
+	{"remove-tree", `project d/p; was=$(describe d/p); echo remove-tree p > d/.dc/ctl
+		mv d/.dc/trash/d/p d; is "$(describe $B/d/p)" "$was"`},
+	{"replaced files", `for i in 1 2 3; do echo $i > new; mv new f; done; is "$(cat $B/.dc/trash/f* | xargs)" "2 1"
+		ls .dc/trash; mv .dc/trash/f f; is "$(cat f .dc/trash/* | xargs)" "2 1 3"`},
+	{"restoring over files", `mkdir d; echo old | tee d/{a,b}; rm d/*; echo new | tee d/{a,b}; mv .dc/trash/d/* d
+		is "$(cat d/* .dc/trash/d@*/* | xargs)" "old old new new"`},
+	{"the top of the tree", `project .; echo 1 > junk; rm junk; cd ..; rm -rf tree; mv .dc/trash/tree .; cd tree
+		is "$(ls $B | xargs) $(ls .dc/trash)" "a empty soft src junk"; rm a; cat .dc/trash/a`},
+	{"deleting for good", `project p; echo trash 1h > p/.dc/ctl; rm -r p; rm -r $B/.dc/trash/*
+		fails touch .dc/trash/f; mkdir off; echo trash off > off/.dc/ctl; touch off/f; rm off/f
+		is "$(ls -A .dc/trash)" ""; fails ls off/.dc/trash; ls -l off/.dc`},
+	{"quotas", `mkdir d; echo quota files 1 > d/.dc/ctl; echo quota files 2 > .dc/ctl; touch d/f; rm -r d; touch new
+		fails mv .dc/trash/d .; rm new; mv .dc/trash/d .; fails touch new; grep -x 'quota files 1' $B/d/.dc/ctl`},
+	{"an open file", `exec 3> f; rm f; echo late >&3; exec 3>&-; is "$(cat $B/.dc/trash/f)" late`},
+	{"privacy", `[ $UID = 0 ] || exit 0; mkdir -p d/in; echo 1 | tee d/in/{early,late} own; chmod 600 own
+		perl -e 'unlink "d/in/early", "own"; chmod 0700, "d"; unlink "d/in/late"'; cd $B
+		bob cat .dc/trash/d@*/in/early; fails bob ls .dc/trash/d/in; fails bob cat .dc/trash/own
+		fails bob rm -f .dc/trash/own; bob ls .dc/trash; chmod 711 $OLDPWD; fails bob ls .dc/trash
+		chmod 755 .; fails bob ls .dc/trash; rm -r .dc/trash/*; chmod 775 .; bob ls .dc/trash`},
+}
+
+func TestTrash(t *testing.T) {
+	for _, kind := range []struct {
+		name, writeback string
+		groups          int
+	}{{"three groups", "off", 3}, {"write-back", "on", 0}, {"one group", "off", 0}, {"both", "on", 3}}[:sized(2, 4)] {
+		t.Run(kind.name, func(t *testing.T) {
+			t.Parallel()
+			a, b := twoMounts(t, datatest.Groups(kind.groups))
+			for i, tt := range trashScripts {
+				tree := fmt.Sprintf("/%d/tree", i)
+				check(t, os.MkdirAll(a+tree, 0o755))
+				check(t, ctl(a+tree, "trash 7d\nwriteback "+kind.writeback))
+				cmd := exec.Command("bash", "-c", trashShell+"cd $A\n"+tt.script)
+				cmd.Env = append(os.Environ(), "LC_ALL=C", "A="+a+tree, "B="+b+tree)
+				if out, err := cmd.CombinedOutput(); err != nil {
+					t.Errorf("%s: %v\n%s", tt.name, err, out)
+				}
+			}
+		})
+	}
+}
+
+func TestTrashIsEmptiedByAge(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 1, datatest.Groups(3))
+	a := mount(t, c, 1)
+	for _, tree := range []string{a + "/kept", a + "/short"} {
+		check(t, os.MkdirAll(tree+"/d/e", 0o755))
+		check(t, ctl(tree, "trash 7d"))
+		write(t, tree+"/d/e/f", "content")
+		check(t, os.RemoveAll(tree+"/d"))
+	}
+	ino := file.Ino(stat(t, a+"/short/.dc/trash/d/e/f").Ino)
+	check(t, ctl(a+"/short", "trash 10ms"))
+	eventually(t, func() error {
+		if a, err := c.Client(1).Stat(t.Context(), ino, 0); dc.KindOf(err) != dc.Stale && (err != nil || a.Nlink > 0) {
+			return fmt.Errorf("the file is still there: %v", err)
+		}
+		return nil
+	})
+	wantContent(t, a+"/kept/.dc/trash/d/e/f", "content")
+}
+
+func TestLongTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
+	if os.Getenv("DC_LONG") == "" {
+		t.Skip("fills a store; set DC_LONG=1")
+	}
+	a := mount(t, datatest.New(t, 1, datatest.StoreBytes(64*dc.MiB), datatest.Care(-1)), 1)
+	check(t, ctl(a, "trash 7d"))
+	large := pattern(40 * dc.MiB)
+	write(t, a+"/old", large)
+	write(t, a+"/recent", "small")
+	check(t, os.Remove(a+"/old"))
+	check(t, os.Remove(a+"/recent"))
+	write(t, a+"/new", large)
+	wantListing(t, strings.Join(list(t, a+"/.dc/trash"), " "), "recent")
+	wantErr(t, os.WriteFile(a+"/more", []byte(large), 0o644), unix.ENOSPC)
+	check(t, os.Remove(a+"/new"))
+}

@@ -1,0 +1,2 @@
+// Package metatest stands in for the meta group in tests of tables and topics.
+package metatest

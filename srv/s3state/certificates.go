@@ -1,0 +1,108 @@
+package s3state
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// Each of these files holds certificates and a private key.
+const (
+	authorityFile = "authority.pem"
+	serverFile    = "server.pem" // the operator's own, if any
+)
+
+const (
+	day               = 24 * time.Hour
+	authorityLifetime = 20 * 365 * day
+	serverLifetime    = 90 * day
+)
+
+// CreateAuthority makes the certificate authority unless there is one, and publishes its certificate.
+func (s State) CreateAuthority() error {
+	fresh, err := issue(&x509.Certificate{
+		Subject: pkix.Name{CommonName: "Missing OS S3 authority " + rand.Text()[:8]},
+		IsCA:    true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+	}, authorityLifetime, nil)
+	if err != nil {
+		return err
+	}
+	key, err := x509.MarshalPKCS8PrivateKey(fresh.PrivateKey)
+	if err != nil {
+		return err
+	}
+	text := append(publicPEM(fresh), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+	if err := s.write(s.Path(authorityFile), text, 0o600, os.Link); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	authority, err := s.keyPair(authorityFile)
+	if err != nil {
+		return err
+	}
+	return s.write(filepath.Join(s.Mount, PublicAuthority), publicPEM(authority), 0o644, os.Rename)
+}
+
+// ServerCertificate gives the operator's certificate, or else a new one for these host names and addresses.
+func (s State) ServerCertificate(hosts []string) (*tls.Certificate, error) {
+	if own, err := s.keyPair(serverFile); !errors.Is(err, fs.ErrNotExist) {
+		return own, err
+	}
+	authority, err := s.keyPair(authorityFile)
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{
+		Subject:  pkix.Name{CommonName: "Missing OS S3"},
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else if host != "" {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+	return issue(template, serverLifetime, authority)
+}
+
+func (s State) keyPair(name string) (*tls.Certificate, error) {
+	text, err := s.read(name)
+	if err != nil {
+		return nil, err
+	}
+	pair, err := tls.X509KeyPair(text, text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.Path(name), err)
+	}
+	return &pair, nil
+}
+
+// issue makes a key and its certificate, which is self-signed without an authority.
+func issue(template *x509.Certificate, lifetime time.Duration, authority *tls.Certificate) (*tls.Certificate, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	template.NotBefore, template.NotAfter = time.Now().Add(-day), time.Now().Add(lifetime)
+	template.BasicConstraintsValid = true
+	if authority == nil {
+		authority = &tls.Certificate{Leaf: template, PrivateKey: key}
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, authority.Leaf, key.Public(), authority.PrivateKey)
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
+}
+
+func publicPEM(c *tls.Certificate) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]})
+}

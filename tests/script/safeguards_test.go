@@ -1,0 +1,13 @@
+package script
+
+import (
+	"os"
+	"testing"
+)
+
+func TestLongTableQuotasAndTrash(t *testing.T) {
+	if os.Getenv("DC_LONG") == "" {
+		t.Skip("kills nodes; set DC_LONG=1")
+	}
+	run(t, "testdata/safeguards-long", true)
+}
