@@ -77,6 +77,8 @@ func anyValue(t *rapid.T, f protoreflect.FieldDescriptor, zero protoreflect.Valu
 		return protoreflect.ValueOf(protoreflect.EnumNumber(n))
 	case bool:
 		return protoreflect.ValueOf(n != 0)
+	case int32:
+		return protoreflect.ValueOf(int32(n))
 	case uint32:
 		return protoreflect.ValueOf(uint32(n))
 	case uint64:
