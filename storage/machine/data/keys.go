@@ -22,6 +22,7 @@ const (
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
 	kindPlanner = 'N' // -> "on" or "off"; without it the planner is off
+	kindMaxTag  = 'O' // -> the highest tag of a version that the group has ever stored
 	kindOrphan  = 'P' // inode -> time it lost its last name
 	kindQuota   = 'Q' // directory, slot -> DataQuotaCount; alone -> nothing, once there has been one
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval

@@ -170,6 +170,9 @@ func (o *operation) replaceRow(r *command.DataRow) {
 		if !r.Deleted {
 			o.countRow(r.Key, r.Value, 1)
 		}
+		if kind == kindVersion {
+			raiseMaxTag(o.tx, tagIn(r.Key))
+		}
 	}
 	writeRow(o.tx, r)
 }

@@ -57,12 +57,28 @@ func (v version) put(tx storage.Tx) {
 		value = append([]byte{1}, v.value...)
 	}
 	tx.Set(v.key(), value)
+	raiseMaxTag(tx, v.tag)
+}
+
+func tagIn(k []byte) uint64 { return binary.BigEndian.Uint64(k[len(k)-8:]) }
+
+func maxTag(rd storage.Reader) uint64 {
+	if b, ok := rd.Get(key(kindMaxTag, 0)); ok {
+		return binary.BigEndian.Uint64(b)
+	}
+	return 0
+}
+
+func raiseMaxTag(tx storage.Tx, tag uint64) {
+	if tag > maxTag(tx) {
+		tx.Set(key(kindMaxTag, 0), binary.BigEndian.AppendUint64(nil, tag))
+	}
 }
 
 // loadVersion copies its arguments.
 func loadVersion(k, value []byte) version {
 	kind, rest := k[prefixBytes+8], k[prefixBytes+9:len(k)-tagBytes]
-	v := version{row: append(inoKey(kind, inoIn(k), len(rest)), rest...), tag: binary.BigEndian.Uint64(k[len(k)-8:])}
+	v := version{row: append(inoKey(kind, inoIn(k), len(rest)), rest...), tag: tagIn(k)}
 	if v.exists = len(value) > 0; v.exists {
 		v.value = bytes.Clone(value[1:])
 	}
@@ -86,6 +102,9 @@ func firstVersion(rd storage.Reader, row []byte, tag uint64) (version, bool) {
 	k := versionKey(row, tag)
 	if value, ok := rd.Get(k); ok {
 		return loadVersion(k, value), true
+	}
+	if maxTag(rd) <= tag { // the usual case for a change, which thus needs no scan
+		return version{}, false
 	}
 	for v := range versionsFrom(rd, row, tag) {
 		return v, true
