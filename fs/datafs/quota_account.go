@@ -153,7 +153,8 @@ func fits(need, room, limit file.Amount) bool {
 // takeSlowly refuses only after this node's changes are committed and the usage has been read again. A signal does not
 // end it, since programs do not expect EINTR from a write to a file.
 func (a *quotaAccount) takeSlowly(caller context.Context, near file.Ino, need file.Amount) error {
-	ctx := dc.WithPrincipal(context.Background(), dc.System(a.fs.cfg.Node))
+	who, _ := dc.PrincipalOf(caller)
+	ctx := a.fs.asNode(dc.WithPrincipal(context.Background(), who))
 	ctx, cancel := context.WithTimeout(ctx, a.fs.patience())
 	defer cancel()
 	for began := time.Now(); ; time.Sleep(quotaPoll) {

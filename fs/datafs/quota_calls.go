@@ -118,7 +118,7 @@ func (n *inode) exactGrowth(ctx context.Context, off, length int64) (file.Quotas
 func (n *inode) reserveRange(ctx context.Context, off, length int64) (reservation, error) {
 	quotas, most := n.growth(off, length)
 	room, refusal := n.fs.reserve(ctx, n.ino, quotas.Dirs(), file.Amount{Bytes: most})
-	if !errors.Is(refusal, dc.OverQuota) {
+	if !errors.Is(refusal, dc.OverQuota) && !errors.Is(refusal, dc.Denied) { // the file may have left that quota
 		return room, refusal
 	}
 	now, exact, err := n.exactGrowth(n.fs.asNode(ctx), off, length)

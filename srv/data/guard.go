@@ -37,6 +37,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_ListXattr_FullMethodName:   user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Path_FullMethodName:        user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_Tally_FullMethodName:       user(guard.For(s.checkTally)),
+		dcpb.Data_Quota_FullMethodName:       user(ofWorkers(guard.For(s.checkQuota))),
 		dcpb.Data_Changes_FullMethodName:     user(s.onInode(file.MayRead)),
 		dcpb.Data_Make_FullMethodName:        user(s.onName(false)),
 		dcpb.Data_Unlink_FullMethodName:      user(s.onName(false)),
@@ -63,7 +64,6 @@ func (s *Service) Guard() guard.Table {
 
 		dcpb.Data_Stat_FullMethodName:   busy(nil),
 		dcpb.Data_Space_FullMethodName:  busy(nil),
-		dcpb.Data_Quota_FullMethodName:  busy(nil),
 		dcpb.Data_Locate_FullMethodName: busy(nil),
 
 		// A session of locks belongs to the node that began it. Those of opens and leases are random, and never shown.
@@ -188,6 +188,16 @@ func (s *Service) checkTally(ctx context.Context, c *guard.Call, q *dcpb.DataTal
 		}
 	}
 	return nil
+}
+
+// checkQuota requires what a lookup in the directory does. Whoever writes below it needs the usage, and may have no
+// right to list it.
+func (s *Service) checkQuota(ctx context.Context, c *guard.Call, q *dcpb.DataStatRequest) error {
+	err := s.checkLookup(ctx, c, &dcpb.DataLookupRequest{Parent: q.Ino})
+	if dc.KindOf(err) == dc.NotFound { // an open file can outlive the directory of its quota
+		return nil
+	}
+	return err
 }
 
 // checkLink keeps a file from getting a name under which its caller could do more with it than before.

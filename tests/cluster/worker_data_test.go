@@ -30,10 +30,9 @@ func init() {
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
 			"Data/Configure", "Data/Changes",
 			"Data/TakeSnapshot", "Data/DropSnapshot", "Data/Snapshots", "Data/ReadSnapshot",
-			"Data/CloneTree",
+			"Data/CloneTree", "Data/Quota",
 		},
 		whileBusy: {
-			"Data/Quota",
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
 			"Block/Have", "Block/Space",
 		},
@@ -197,6 +196,7 @@ func dirRequests(dir uint64) map[string]proto.Message {
 	return map[string]proto.Message{
 		"Data/List":  &dcpb.DataListRequest{Ino: dir, Limit: 10},
 		"Data/Tally": &dcpb.DataTallyRequest{Stops: []*dcpb.DataStop{{Ino: dir}}},
+		"Data/Quota": &dcpb.DataStatRequest{Ino: dir},
 	}
 }
 
@@ -208,6 +208,8 @@ func (f *workerFiles) reads() {
 	f.each("a private directory", dirRequests(f.bobs), refused)
 	inner := f.make(f.w.bob, f.bobs, "inner", file.Dir|0o777)
 	f.each("a directory in a private one", dirRequests(inner), refused)
+	unlisted := f.make(f.w.bob, f.alices, "unlisted", file.Dir|0o711)
+	f.alice("a directory that she can only search", "Data/Quota", &dcpb.DataStatRequest{Ino: unlisted}, succeeds)
 	f.alice("in a private directory", "Data/Lookup", &dcpb.DataLookupRequest{Parent: inner, Name: []byte("x")}, refused)
 	f.alice("her file", "Data/Lookup", &dcpb.DataLookupRequest{Parent: f.alices, Name: []byte("own")}, succeeds)
 	for ino, want := range map[uint64]rpcOutcome{f.ownLink: succeeds, f.hiddenLink: refused} {
