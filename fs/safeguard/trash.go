@@ -61,7 +61,10 @@ func (d trashDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return nil, err
 	}
 	key := d.keyOf(e)
-	files := synth.StatusFiles("stat", key+"/stat", func(context.Context) ([]synth.Pair, error) {
+	files := synth.StatusFiles("stat", key+"/stat", func(ctx context.Context) ([]synth.Pair, error) {
+		if err := synth.Authorize(ctx, dc.VerbRead, d.tree+"/"+e.Name+"/.dc/stat"); err != nil {
+			return nil, err
+		}
 		return []synth.Pair{
 			{Key: "name", Value: e.Name},
 			{Key: "id", Value: e.ID},

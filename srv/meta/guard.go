@@ -50,7 +50,7 @@ func (s *Service) Guard(policy Policy) guard.Table {
 		dcpb.Meta_RemoveDescriptor_FullMethodName: {Class: guard.User, Check: guard.For(d.drop)},
 
 		dcpb.Dropped_Enter_FullMethodName: {Class: guard.Members},
-		dcpb.Dropped_List_FullMethodName:  {Class: guard.User},
+		dcpb.Dropped_List_FullMethodName:  {Class: guard.User, Check: guard.For(d.listTrash)},
 		dcpb.Dropped_Leave_FullMethodName: {Class: guard.User, Check: guard.For(d.leaveTrash)},
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -85,6 +86,14 @@ func (v trashServer) Leave(ctx context.Context, req *dcpb.DroppedLeaveRequest) (
 	return &dcpb.DroppedReply{}, v.s.leaveTrash(ctx, t, rpc.RequestID(req.Header), &command.MetaLeaveTrash{
 		Kind: req.Kind, Id: req.Id, Drops: req.Drops, RestoreAs: req.RestoreAs, CallerUid: p.UID,
 	})
+}
+
+// listTrash requires the right to list the live tables or topics. As there, a name that the caller knows is not hidden.
+func (d descriptorGuard) listTrash(_ context.Context, c *guard.Call, req *dcpb.DroppedListRequest) error {
+	if err := checkTrashNames(req.Kind); err != nil || req.Entry != "" {
+		return err
+	}
+	return d.policy.Authorize(c.Who, dc.VerbRead, strings.TrimSuffix(treeOfKind[req.Kind], "/"))
 }
 
 // leaveTrash judges a restore as a rename from the old name, so that nothing escapes from a deny rule.

@@ -52,4 +52,11 @@ func checkDropped(t *testing.T, w *workerWorld) {
 	w.check(t, own.Group, []rpcCase{
 		{"an administrator's quota", w.alice, dcpb.KV_Configure_FullMethodName, lift, refused},
 	})
+	w.deny(t, "deny user:alice read /dc/kv")
+	const method = dcpb.Dropped_List_FullMethodName
+	w.check(t, dc.MetaGroup, []rpcCase{
+		{"a denied tree", w.alice, method, list, refused},
+		{"a known name", w.alice, method, &dcpb.DroppedListRequest{Kind: "table", Entry: denied.Name}, succeeds},
+		{"the other tree", w.alice, method, &dcpb.DroppedListRequest{Kind: "topic"}, succeeds},
+	})
 }
