@@ -80,7 +80,10 @@ func (s *Service) move(ctx context.Context, r replica.Replica, t *term, m move) 
 	if err := r.View(ctx, func(rd storage.Reader) error { share = data.LoadShare(rd); return nil }); err != nil {
 		return err
 	}
-	if share.GetNumber() == m.to && share.Has(uint16(m.slot)) {
+	if share.GetNumber() == m.to && m.slot < file.Slots {
+		if !share.Has(uint16(m.slot)) { // the caller has not heard that the slot has left
+			return data.NotFree(file.Ino(m.slot) << file.SeqBits)
+		}
 		return nil
 	}
 	v := &mover{s: s, r: r, unsent: &t.unsent, off: m.off, from: share.GetNumber(), leave: &command.DataLeave{Slot: m.slot, To: m.to}}
