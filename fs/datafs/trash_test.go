@@ -92,6 +92,35 @@ func TestTrashIsEmptiedByAge(t *testing.T) {
 	wantContent(t, a+"/kept/.dc/trash/d/e/f", "content")
 }
 
+func TestLongTrashAboveInASilentGroup(t *testing.T) {
+	if os.Getenv("DC_LONG") == "" {
+		t.Skip("waits for a deadline; set DC_LONG=1")
+	}
+	c := datatest.New(t, 2, datatest.Groups(3))
+	a, b := mount(t, c, 1), mount(t, c, 2)
+	var dirs []*os.File // outside the root's group
+	for i := 0; len(dirs) < 2; i++ {
+		path := fmt.Sprint(a, "/", i)
+		check(t, os.Mkdir(path, 0o755))
+		if c.Client(1).GroupOf(file.Ino(stat(t, path).Ino).Slot()) != 0 {
+			write(t, path+"/f", "content")
+			dir, err := os.Open(path)
+			check(t, err)
+			defer dir.Close()
+			dirs = append(dirs, dir)
+		}
+	}
+	kept, off := dirs[0], dirs[1]
+	check(t, ctl(off.Name(), "trash off"))
+	check(t, ctl(b, "trash 7d")) // which the first node has not seen
+	c.Groups[0].Resign()
+	keptErr, offErr := unix.Unlinkat(int(kept.Fd()), "f", 0), unix.Unlinkat(int(off.Fd()), "f", 0)
+	c.Groups[0].Lead()
+	wantErr(t, keptErr, unix.EIO)
+	check(t, offErr)
+	wantContent(t, kept.Name()+"/f", "content")
+}
+
 func TestLongTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
 	if os.Getenv("DC_LONG") == "" {
 		t.Skip("fills a store; set DC_LONG=1")
