@@ -77,19 +77,21 @@ func (f file) open(path string, flags int) (file, error) {
 	return file{os.NewFile(uintptr(fd), path)}, nil
 }
 
-// makeDirs opens a directory with O_PATH, and first creates what is missing of it.
-func (f file) makeDirs(path string) (file, error) {
-	dir, err := f.open(path, unix.O_PATH|unix.O_DIRECTORY)
+// makeDirs opens a directory of the bucket with O_PATH, and first creates what is missing of it.
+func (r *request) makeDirs(path string) (file, error) {
+	dir, err := r.bucket.open(path, unix.O_PATH|unix.O_DIRECTORY)
 	if path == "" || !errors.Is(err, unix.ENOENT) {
 		return dir, err
 	}
 	above, name := parentOf(path)
-	parent, err := f.makeDirs(above)
+	parent, err := r.makeDirs(above)
 	if err != nil {
 		return file{}, err
 	}
 	defer parent.Close()
-	if err := unix.Mkdirat(parent.fd(), name, 0o777); err != nil && err != unix.EEXIST {
+	if err := unix.Mkdirat(parent.fd(), name, 0o777); err == nil {
+		r.made = append(r.made, path)
+	} else if err != unix.EEXIST {
 		return file{}, err
 	}
 	return parent.open(name, unix.O_PATH|unix.O_DIRECTORY)

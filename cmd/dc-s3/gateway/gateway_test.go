@@ -106,6 +106,17 @@ func TestADamagedUploadChangesNothing(t *testing.T) {
 	r.equal(r.ls()+r.read("k"), "[- k]old")
 }
 
+func TestAFailedPutRemovesOnlyTheDirectoriesThatItMade(t *testing.T) {
+	r := newRig(t)
+	r.want("200", "PUT", "/empty/k", "")
+	r.must(os.Remove(r.path("empty/k")))
+	for _, key := range []string{"/empty/k", "/empty/a/b/k", "/a/b/k"} {
+		r.want("BadDigest", "PUT", key, "x", "Content-Md5: AAAAAAAAAAAAAAAAAAAAAA==")
+		r.equal(r.ls(), "[d empty/]")
+	}
+	r.must(os.Remove(r.path("empty")))
+}
+
 func TestConditionalWritesHaveOneWinner(t *testing.T) {
 	r := newRig(t)
 	servers := []*rig{r, r.anotherServer()}

@@ -23,7 +23,7 @@ const (
 func (r *request) inDirectory(path string, do func(dir file) error) (err error) {
 	for range maxAttempts {
 		var dir file
-		if dir, err = r.bucket.makeDirs(path); err == nil {
+		if dir, err = r.makeDirs(path); err == nil {
 			err = do(dir)
 			dir.Close()
 		}

@@ -5,6 +5,7 @@ import (
 	"crypto/md5"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 
@@ -64,7 +65,9 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 		}
 	}
 	if err != nil {
-		r.prune(path)
+		for _, dir := range slices.Backward(r.made) {
+			r.pruneOne(dir)
+		}
 	}
 	return o, err
 }

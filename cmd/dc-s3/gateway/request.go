@@ -52,6 +52,7 @@ type request struct {
 	data       file // /dc/data
 	bucket     file
 	bucketName string
+	made       []string // the directories that it has created, in that order
 }
 
 // serve runs do as the user who signed the request. Unless bucket is empty, it opens that first.
