@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/versity/versitygw/auth"
+	"golang.org/x/sync/singleflight"
 
 	"missingos/srv/s3state"
 )
@@ -17,8 +18,9 @@ import (
 type accounts struct {
 	auth.IAMServiceSingle // refuses the administrative calls
 
-	state s3state.State
-	log   *slog.Logger
+	state   s3state.State
+	log     *slog.Logger
+	loading singleflight.Group
 
 	mu     sync.Mutex
 	recent map[string]account // by key; only valid keys are added
@@ -51,7 +53,14 @@ func (a *accounts) find(id string) (account, error) {
 	if time.Since(found.read) < keyLifetime {
 		return found, nil
 	}
-	found.read = time.Now()
+	// Requests share a read only within one lifetime, so a slow one cannot admit a key that was revoked long ago.
+	period := time.Now().Truncate(keyLifetime).String()
+	loaded, err, _ := a.loading.Do(period+id, func() (any, error) { return a.load(id) })
+	return loaded.(account), err
+}
+
+func (a *accounts) load(id string) (account, error) {
+	found := account{read: time.Now()}
 	key, err := a.state.Key(id)
 	if err == nil {
 		found.secret = key.Secret

@@ -147,8 +147,9 @@ func (f file) setXattr(name string, value []byte) error {
 }
 
 // loadJSON reads an attribute. Users can write anything to it, so one that cannot be parsed counts as missing.
-func loadJSON[T any](f file, name string) (value T, _ error) {
-	text, err := f.xattr(name)
+func loadJSON[T any](f file, name string) (T, error) { return parseJSON[T](f.xattr(name)) }
+
+func parseJSON[T any](text []byte, err error) (value T, _ error) {
 	if json.Unmarshal(text, &value) != nil {
 		return *new(T), err
 	}

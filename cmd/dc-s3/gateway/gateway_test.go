@@ -117,6 +117,22 @@ func TestAFailedPutRemovesOnlyTheDirectoriesThatItMade(t *testing.T) {
 	r.must(os.Remove(r.path("empty")))
 }
 
+func TestACachedRecordFollowsChanges(t *testing.T) {
+	r := newRig(t)
+	other := r.anotherServer()
+	for _, kind := range []string{"text/a", "text/b"} {
+		other.want("200", "PUT", "/k", "x", "Content-Type: "+kind, "X-Amz-Tagging: a=b")
+		r.must(os.Chtimes(r.path("k"), time.Now(), time.Unix(1, 0)))
+		time.Sleep(2 * clockTick)
+		for range 2 {
+			got := r.want("200", "GET", "/k", "").header
+			r.equal(got.Get("Content-Type")+got.Get("X-Amz-Tagging-Count"), kind+"1")
+		}
+		other.want("204", "DELETE", "/k?tagging", "")
+		r.equal(r.want("200", "GET", "/k", "").header.Get("X-Amz-Tagging-Count"), "")
+	}
+}
+
 func TestConditionalWritesHaveOneWinner(t *testing.T) {
 	r := newRig(t)
 	servers := []*rig{r, r.anotherServer()}

@@ -161,7 +161,7 @@ func (s *store) withStored(ctx context.Context, bucket, key, version string, do 
 		if err := checkVersion(&version); err != nil {
 			return err
 		}
-		o, err := openStored(r.bucket, key)
+		o, err := r.openStored(r.bucket, key)
 		if err != nil {
 			return err
 		}

@@ -79,7 +79,7 @@ type object struct {
 func (o *object) modified() time.Time { return time.Unix(o.st.Mtim.Sec, 0).UTC() }
 
 // openStored opens an object with its record as that is stored.
-func openStored(dir file, key string) (_ *object, err error) {
+func (r *request) openStored(dir file, key string) (_ *object, err error) {
 	if _, _, err := splitKey(key); err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func openStored(dir file, key string) (_ *object, err error) {
 		return nil, err
 	}
 	if o.st, err = o.stat(""); err == nil {
-		o.record, err = loadJSON[record](o.file, recordXattr)
+		o.record, err = parseJSON[record](r.store.records.read(o.file, o.st))
 	}
 	if strings.HasSuffix(key, "/") && o.ETag != "" { // a directory is an object only if it was put as one
 		o.st.Size = 0
@@ -106,7 +106,7 @@ func openStored(dir file, key string) (_ *object, err error) {
 
 // openObject opens an object with a record that fits its present content.
 func (r *request) openObject(dir file, key string) (*object, error) {
-	o, err := openStored(dir, key)
+	o, err := r.openStored(dir, key)
 	if err != nil || isDir(o.st) {
 		return o, err
 	}

@@ -31,6 +31,7 @@ type store struct {
 	locks    [lockFiles]chan struct{} // each holds a token while a request has or awaits that lock
 	hashing  singleflight.Group
 	listings listingCache
+	records  recordCache
 }
 
 func newStore(state s3state.State, log *slog.Logger) *store {

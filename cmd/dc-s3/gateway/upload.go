@@ -184,7 +184,7 @@ func (s *store) CompleteMultipartUpload(
 
 // completedBefore gives the object, closed, if this very upload has made it.
 func (r *request) completedBefore(key, id string) *object {
-	o, err := openStored(r.bucket, key)
+	o, err := r.openStored(r.bucket, key)
 	if err != nil {
 		return nil
 	}
