@@ -2035,6 +2035,66 @@ func (x *KVTxnsRequest) GetReadOnly() bool {
 	return false
 }
 
+type KVCommitRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Parts         []*command.KVPart      `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`     // one for each group and table
+	Refusal       *command.Refusal       `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"` // the policy has refused the transaction, and this is its result
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVCommitRequest) Reset() {
+	*x = KVCommitRequest{}
+	mi := &file_kv_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVCommitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVCommitRequest) ProtoMessage() {}
+
+func (x *KVCommitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVCommitRequest.ProtoReflect.Descriptor instead.
+func (*KVCommitRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *KVCommitRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVCommitRequest) GetParts() []*command.KVPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *KVCommitRequest) GetRefusal() *command.Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 type KVTxnReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Succeeded     bool                   `protobuf:"varint,1,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
@@ -2046,7 +2106,7 @@ type KVTxnReply struct {
 
 func (x *KVTxnReply) Reset() {
 	*x = KVTxnReply{}
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2118,7 @@ func (x *KVTxnReply) String() string {
 func (*KVTxnReply) ProtoMessage() {}
 
 func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2131,7 @@ func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnReply.ProtoReflect.Descriptor instead.
 func (*KVTxnReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{26}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVTxnReply) GetSucceeded() bool {
@@ -2107,7 +2167,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2179,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2192,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{27}
+	return file_kv_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -2176,7 +2236,7 @@ type KVLoadRequest struct {
 
 func (x *KVLoadRequest) Reset() {
 	*x = KVLoadRequest{}
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2188,7 +2248,7 @@ func (x *KVLoadRequest) String() string {
 func (*KVLoadRequest) ProtoMessage() {}
 
 func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2201,7 +2261,7 @@ func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoadRequest.ProtoReflect.Descriptor instead.
 func (*KVLoadRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{28}
+	return file_kv_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVLoadRequest) GetHeader() *Header {
@@ -2260,7 +2320,7 @@ type KVScanRequest struct {
 
 func (x *KVScanRequest) Reset() {
 	*x = KVScanRequest{}
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2332,7 @@ func (x *KVScanRequest) String() string {
 func (*KVScanRequest) ProtoMessage() {}
 
 func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2345,7 @@ func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanRequest.ProtoReflect.Descriptor instead.
 func (*KVScanRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{29}
+	return file_kv_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVScanRequest) GetHeader() *Header {
@@ -2390,7 +2450,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2462,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2475,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{30}
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVScanReply) GetRows() []*KVPair {
@@ -2450,7 +2510,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2462,7 +2522,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2475,7 +2535,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{31}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2515,7 +2575,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +2587,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +2600,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{32}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2610,7 +2670,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2682,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2695,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{33}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2671,7 +2731,7 @@ type KVStatRequest struct {
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2743,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2756,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{34}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -2749,7 +2809,7 @@ type KVStatReply struct {
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2821,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2834,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -2894,7 +2954,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2966,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +2979,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -3010,7 +3070,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3082,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3095,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{37}
+	return file_kv_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -3070,7 +3130,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3142,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3155,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{38}
+	return file_kv_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -3308,7 +3368,11 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04txns\x18\x03 \x03(\v2\x14.dc.command.v1.KVTxnR\x04txns\x125\n" +
 	"\n" +
 	"table_perm\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12\x1b\n" +
-	"\tread_only\x18\x05 \x01(\bR\breadOnly\"m\n" +
+	"\tread_only\x18\x05 \x01(\bR\breadOnly\"\x97\x01\n" +
+	"\x0fKVCommitRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12+\n" +
+	"\x05parts\x18\x02 \x03(\v2\x15.dc.command.v1.KVPartR\x05parts\x120\n" +
+	"\arefusal\x18\x03 \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"m\n" +
 	"\n" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
@@ -3411,7 +3475,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x8f\v\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xca\v\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -3421,7 +3485,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06Rename\x12\x16.dc.v1.KVRenameRequest\x1a\x14.dc.v1.KVChangeReply\x128\n" +
 	"\aSetAttr\x12\x17.dc.v1.KVSetAttrRequest\x1a\x14.dc.v1.KVChangeReply\x12-\n" +
 	"\x03Txn\x12\x13.dc.v1.KVTxnRequest\x1a\x11.dc.v1.KVTxnReply\x125\n" +
-	"\x04Txns\x12\x14.dc.v1.KVTxnsRequest\x1a\x17.dc.command.v1.KVResult\x122\n" +
+	"\x04Txns\x12\x14.dc.v1.KVTxnsRequest\x1a\x17.dc.command.v1.KVResult\x129\n" +
+	"\x06Commit\x12\x16.dc.v1.KVCommitRequest\x1a\x17.dc.command.v1.KVResult\x122\n" +
 	"\x04Load\x12\x14.dc.v1.KVLoadRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
 	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x120\n" +
 	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x124\n" +
@@ -3453,7 +3518,7 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_kv_service_proto_goTypes = []any{
 	(*KVReplaceRequest)(nil),    // 0: dc.v1.KVReplaceRequest
 	(*KVSpan)(nil),              // 1: dc.v1.KVSpan
@@ -3481,148 +3546,156 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVAction)(nil),            // 23: dc.v1.KVAction
 	(*KVTxnRequest)(nil),        // 24: dc.v1.KVTxnRequest
 	(*KVTxnsRequest)(nil),       // 25: dc.v1.KVTxnsRequest
-	(*KVTxnReply)(nil),          // 26: dc.v1.KVTxnReply
-	(*KVPair)(nil),              // 27: dc.v1.KVPair
-	(*KVLoadRequest)(nil),       // 28: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),       // 29: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),         // 30: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 31: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 32: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 33: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 34: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 35: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 36: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 37: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 38: dc.v1.KVDropRequest
-	(*Header)(nil),              // 39: dc.v1.Header
-	(*ReplacementEnd)(nil),      // 40: dc.v1.ReplacementEnd
-	(*command.KVOwner)(nil),     // 41: dc.command.v1.KVOwner
-	(*ShortLeaseRequest)(nil),   // 42: dc.v1.ShortLeaseRequest
-	(*command.KVPuts)(nil),      // 43: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 44: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 45: dc.command.v1.KVCommand
-	(*command.KVTxn)(nil),       // 46: dc.command.v1.KVTxn
-	(*command.Safeguards)(nil),  // 47: dc.command.v1.Safeguards
-	(*command.KVResult)(nil),    // 48: dc.command.v1.KVResult
+	(*KVCommitRequest)(nil),     // 26: dc.v1.KVCommitRequest
+	(*KVTxnReply)(nil),          // 27: dc.v1.KVTxnReply
+	(*KVPair)(nil),              // 28: dc.v1.KVPair
+	(*KVLoadRequest)(nil),       // 29: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),       // 30: dc.v1.KVScanRequest
+	(*KVScanReply)(nil),         // 31: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 32: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 33: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 34: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 35: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 36: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 37: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 38: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 39: dc.v1.KVDropRequest
+	(*Header)(nil),              // 40: dc.v1.Header
+	(*ReplacementEnd)(nil),      // 41: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),     // 42: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),   // 43: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),      // 44: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 45: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 46: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),       // 47: dc.command.v1.KVTxn
+	(*command.KVPart)(nil),      // 48: dc.command.v1.KVPart
+	(*command.Refusal)(nil),     // 49: dc.command.v1.Refusal
+	(*command.Safeguards)(nil),  // 50: dc.command.v1.Safeguards
+	(*command.KVResult)(nil),    // 51: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
-	39, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	40, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
-	39, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	41, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	42, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	40, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	40, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	41, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	40, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	42, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	41, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
 	12, // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	39, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	43, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	39, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	44, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	39, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	40, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	44, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	40, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	45, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	40, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
 	1,  // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	39, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	39, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	45, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	39, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	41, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	42, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	40, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	40, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	40, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	46, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	40, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	42, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	41, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
 	10, // 20: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	41, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	39, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	42, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	40, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
 	1,  // 23: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	41, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
 	10, // 25: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	39, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	40, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
 	10, // 27: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	39, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	39, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	39, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	39, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	39, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	39, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	40, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	40, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	40, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	40, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	40, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	40, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
 	22, // 34: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
 	23, // 35: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
 	23, // 36: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	41, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	39, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	46, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	41, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 41: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	39, // 42: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	27, // 43: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	41, // 44: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	39, // 45: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	1,  // 46: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	41, // 47: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 48: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	39, // 49: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	39, // 50: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 51: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	41, // 52: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 53: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	39, // 54: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	36, // 55: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	44, // 56: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	47, // 57: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	39, // 58: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	39, // 59: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 60: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 61: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 62: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 63: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 64: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 65: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 66: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 67: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 68: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	28, // 69: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	29, // 70: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	34, // 71: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	37, // 72: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	37, // 73: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	31, // 74: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	32, // 75: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	38, // 76: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 77: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 78: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 79: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 80: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 81: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 82: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 83: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 84: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 85: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 86: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 87: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 88: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 89: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 90: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 91: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 92: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	26, // 93: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	48, // 94: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	16, // 95: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	30, // 96: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	35, // 97: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 98: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 99: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 100: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	33, // 101: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 102: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 103: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 104: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	48, // 105: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 106: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 107: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 108: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 109: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	48, // 110: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 111: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	86, // [86:112] is the sub-list for method output_type
-	60, // [60:86] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	42, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	47, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	42, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 41: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
+	48, // 42: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
+	49, // 43: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
+	28, // 44: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	40, // 45: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	28, // 46: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	42, // 47: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 48: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	1,  // 49: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	42, // 50: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	28, // 51: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	40, // 52: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	40, // 53: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 54: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	42, // 55: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	28, // 56: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	40, // 57: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	37, // 58: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	45, // 59: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	50, // 60: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	40, // 61: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	40, // 62: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 63: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 64: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 65: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 66: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 67: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 68: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 69: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 70: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 71: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	26, // 72: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	29, // 73: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	30, // 74: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	35, // 75: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	38, // 76: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	38, // 77: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	32, // 78: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	33, // 79: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	39, // 80: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 81: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 82: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 83: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 84: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 85: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 86: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 87: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 88: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 89: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 90: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 91: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 92: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 93: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 94: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 95: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 96: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	27, // 97: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	51, // 98: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	51, // 99: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	16, // 100: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	31, // 101: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	36, // 102: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 103: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 104: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 105: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	34, // 106: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 107: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 108: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 109: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	51, // 110: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 111: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 112: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 113: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 114: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	51, // 115: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 116: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	90, // [90:117] is the sub-list for method output_type
+	63, // [63:90] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3641,14 +3714,14 @@ func file_kv_service_proto_init() {
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[35].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

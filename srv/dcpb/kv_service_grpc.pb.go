@@ -31,6 +31,7 @@ const (
 	KV_SetAttr_FullMethodName    = "/dc.v1.KV/SetAttr"
 	KV_Txn_FullMethodName        = "/dc.v1.KV/Txn"
 	KV_Txns_FullMethodName       = "/dc.v1.KV/Txns"
+	KV_Commit_FullMethodName     = "/dc.v1.KV/Commit"
 	KV_Load_FullMethodName       = "/dc.v1.KV/Load"
 	KV_Scan_FullMethodName       = "/dc.v1.KV/Scan"
 	KV_Stat_FullMethodName       = "/dc.v1.KV/Stat"
@@ -64,6 +65,8 @@ type KVClient interface {
 	Txn(ctx context.Context, in *KVTxnRequest, opts ...grpc.CallOption) (*KVTxnReply, error)
 	// Txns runs transactions in order. Format 0.12.
 	Txns(ctx context.Context, in *KVTxnsRequest, opts ...grpc.CallOption) (*command.KVResult, error)
+	// Commit runs one transaction over any tables and groups. It goes to the highest of the groups. Format 0.12.
+	Commit(ctx context.Context, in *KVCommitRequest, opts ...grpc.CallOption) (*command.KVResult, error)
 	Load(ctx context.Context, in *KVLoadRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(ctx context.Context, in *KVScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVScanReply], error)
@@ -187,6 +190,16 @@ func (c *kVClient) Txns(ctx context.Context, in *KVTxnsRequest, opts ...grpc.Cal
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(command.KVResult)
 	err := c.cc.Invoke(ctx, KV_Txns_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Commit(ctx context.Context, in *KVCommitRequest, opts ...grpc.CallOption) (*command.KVResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.KVResult)
+	err := c.cc.Invoke(ctx, KV_Commit_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -386,6 +399,8 @@ type KVServer interface {
 	Txn(context.Context, *KVTxnRequest) (*KVTxnReply, error)
 	// Txns runs transactions in order. Format 0.12.
 	Txns(context.Context, *KVTxnsRequest) (*command.KVResult, error)
+	// Commit runs one transaction over any tables and groups. It goes to the highest of the groups. Format 0.12.
+	Commit(context.Context, *KVCommitRequest) (*command.KVResult, error)
 	Load(context.Context, *KVLoadRequest) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(*KVScanRequest, grpc.ServerStreamingServer[KVScanReply]) error
@@ -451,6 +466,9 @@ func (UnimplementedKVServer) Txn(context.Context, *KVTxnRequest) (*KVTxnReply, e
 }
 func (UnimplementedKVServer) Txns(context.Context, *KVTxnsRequest) (*command.KVResult, error) {
 	return nil, status.Error(codes.Unimplemented, "method Txns not implemented")
+}
+func (UnimplementedKVServer) Commit(context.Context, *KVCommitRequest) (*command.KVResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Commit not implemented")
 }
 func (UnimplementedKVServer) Load(context.Context, *KVLoadRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
@@ -682,6 +700,24 @@ func _KV_Txns_Handler(srv interface{}, ctx context.Context, dec func(interface{}
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KVServer).Txns(ctx, req.(*KVTxnsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Commit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVCommitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Commit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Commit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Commit(ctx, req.(*KVCommitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1027,6 +1063,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Txns",
 			Handler:    _KV_Txns_Handler,
+		},
+		{
+			MethodName: "Commit",
+			Handler:    _KV_Commit_Handler,
 		},
 		{
 			MethodName: "Load",

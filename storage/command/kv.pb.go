@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{39, 0}
+	return file_kv_proto_rawDescGZIP(), []int{48, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -241,9 +241,14 @@ type KVCommand struct {
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
 	//	*KVCommand_Txns
+	//	*KVCommand_Prepare
+	//	*KVCommand_Decide
+	//	*KVCommand_Finish
+	//	*KVCommand_Resolve
 	//	*KVCommand_Holders
 	//	*KVCommand_EndTrash
 	Op             isKVCommand_Op `protobuf_oneof:"op"`
+	AnyRanges      bool           `protobuf:"varint,84,opt,name=any_ranges,json=anyRanges,proto3" json:"any_ranges,omitempty"`                // a transaction may span ranges; format 0.12
 	Origins        bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"`                                     // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	ElsewhereBytes uint64         `protobuf:"varint,70,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // what other groups have of the table, if it has a quota
 	unknownFields  protoimpl.UnknownFields
@@ -510,6 +515,42 @@ func (x *KVCommand) GetTxns() *KVTxns {
 	return nil
 }
 
+func (x *KVCommand) GetPrepare() *KVPrepare {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Prepare); ok {
+			return x.Prepare
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetDecide() *KVDecide {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Decide); ok {
+			return x.Decide
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetFinish() *KVFinish {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Finish); ok {
+			return x.Finish
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetResolve() *KVResolve {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Resolve); ok {
+			return x.Resolve
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetHolders() *KVHolders {
 	if x != nil {
 		if x, ok := x.Op.(*KVCommand_Holders); ok {
@@ -526,6 +567,13 @@ func (x *KVCommand) GetEndTrash() *EndTrash {
 		}
 	}
 	return nil
+}
+
+func (x *KVCommand) GetAnyRanges() bool {
+	if x != nil {
+		return x.AnyRanges
+	}
+	return false
 }
 
 func (x *KVCommand) GetOrigins() bool {
@@ -643,6 +691,22 @@ type KVCommand_Txns struct {
 	Txns *KVTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
 
+type KVCommand_Prepare struct {
+	Prepare *KVPrepare `protobuf:"bytes,80,opt,name=prepare,proto3,oneof"` // format 0.12, as are the next three
+}
+
+type KVCommand_Decide struct {
+	Decide *KVDecide `protobuf:"bytes,81,opt,name=decide,proto3,oneof"`
+}
+
+type KVCommand_Finish struct {
+	Finish *KVFinish `protobuf:"bytes,82,opt,name=finish,proto3,oneof"`
+}
+
+type KVCommand_Resolve struct {
+	Resolve *KVResolve `protobuf:"bytes,83,opt,name=resolve,proto3,oneof"`
+}
+
 type KVCommand_Holders struct {
 	Holders *KVHolders `protobuf:"bytes,30,opt,name=holders,proto3,oneof"` // since 0.12.0
 }
@@ -698,6 +762,14 @@ func (*KVCommand_Land) isKVCommand_Op() {}
 func (*KVCommand_Settle) isKVCommand_Op() {}
 
 func (*KVCommand_Txns) isKVCommand_Op() {}
+
+func (*KVCommand_Prepare) isKVCommand_Op() {}
+
+func (*KVCommand_Decide) isKVCommand_Op() {}
+
+func (*KVCommand_Finish) isKVCommand_Op() {}
+
+func (*KVCommand_Resolve) isKVCommand_Op() {}
 
 func (*KVCommand_Holders) isKVCommand_Op() {}
 
@@ -3182,6 +3254,596 @@ func (x *KVSettle) GetRevision() uint64 {
 	return 0
 }
 
+// KVPart is what a transaction does in one table of one group (docs/design/commit.md).
+type KVPart struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Group          uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Txn            *KVTxn                 `protobuf:"bytes,2,opt,name=txn,proto3" json:"txn,omitempty"`
+	TablePerm      *KVOwner               `protobuf:"bytes,3,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`                 // only in a request: see KVGetRequest
+	ElsewhereBytes uint64                 `protobuf:"varint,4,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // see KVCommand
+	Vote           *KVVote                `protobuf:"bytes,5,opt,name=vote,proto3" json:"vote,omitempty"`                                            // in KVDecide, for a part of another group; txn then has only the table
+	ReservedBytes  uint64                 `protobuf:"varint,6,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`    // stored: its share of KVTable.prepared_bytes
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *KVPart) Reset() {
+	*x = KVPart{}
+	mi := &file_kv_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVPart) ProtoMessage() {}
+
+func (x *KVPart) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVPart.ProtoReflect.Descriptor instead.
+func (*KVPart) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *KVPart) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *KVPart) GetTxn() *KVTxn {
+	if x != nil {
+		return x.Txn
+	}
+	return nil
+}
+
+func (x *KVPart) GetTablePerm() *KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
+func (x *KVPart) GetElsewhereBytes() uint64 {
+	if x != nil {
+		return x.ElsewhereBytes
+	}
+	return 0
+}
+
+func (x *KVPart) GetVote() *KVVote {
+	if x != nil {
+		return x.Vote
+	}
+	return nil
+}
+
+func (x *KVPart) GetReservedBytes() uint64 {
+	if x != nil {
+		return x.ReservedBytes
+	}
+	return 0
+}
+
+// KVVote is what each branch of a prepared part would answer: values and reads, or a refusal.
+type KVVote struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Then          *KVResult              `protobuf:"bytes,1,opt,name=then,proto3" json:"then,omitempty"` // absent if a condition does not hold
+	Otherwise     *KVResult              `protobuf:"bytes,2,opt,name=otherwise,proto3" json:"otherwise,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVVote) Reset() {
+	*x = KVVote{}
+	mi := &file_kv_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVVote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVVote) ProtoMessage() {}
+
+func (x *KVVote) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVVote.ProtoReflect.Descriptor instead.
+func (*KVVote) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *KVVote) GetThen() *KVResult {
+	if x != nil {
+		return x.Then
+	}
+	return nil
+}
+
+func (x *KVVote) GetOtherwise() *KVResult {
+	if x != nil {
+		return x.Otherwise
+	}
+	return nil
+}
+
+// KVPrepare locks the rows of a participant's parts. It is stored until the transaction is finished.
+type KVPrepare struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // of this attempt; see kv.NewTxnID
+	Coordinator   uint64                 `protobuf:"varint,2,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
+	Parts         []*KVPart              `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`
+	Finish        []*KVOutcome           `protobuf:"bytes,4,rep,name=finish,proto3" json:"finish,omitempty"` // of earlier transactions, which are finished first
+	Fence         *KVFence               `protobuf:"bytes,5,opt,name=fence,proto3" json:"fence,omitempty"`   // of the client's request
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVPrepare) Reset() {
+	*x = KVPrepare{}
+	mi := &file_kv_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVPrepare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVPrepare) ProtoMessage() {}
+
+func (x *KVPrepare) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVPrepare.ProtoReflect.Descriptor instead.
+func (*KVPrepare) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *KVPrepare) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *KVPrepare) GetCoordinator() uint64 {
+	if x != nil {
+		return x.Coordinator
+	}
+	return 0
+}
+
+func (x *KVPrepare) GetParts() []*KVPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *KVPrepare) GetFinish() []*KVOutcome {
+	if x != nil {
+		return x.Finish
+	}
+	return nil
+}
+
+func (x *KVPrepare) GetFence() *KVFence {
+	if x != nil {
+		return x.Fence
+	}
+	return nil
+}
+
+// KVIntent describes a prepared transaction.
+type KVIntent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Coordinator   uint64                 `protobuf:"varint,2,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
+	Floor         uint64                 `protobuf:"varint,3,opt,name=floor,proto3" json:"floor,omitempty"` // the group's revision when it was prepared; it commits above that
+	MadeMs        int64                  `protobuf:"varint,4,opt,name=made_ms,json=madeMs,proto3" json:"made_ms,omitempty"`
+	Tables        []uint64               `protobuf:"varint,5,rep,packed,name=tables,proto3" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVIntent) Reset() {
+	*x = KVIntent{}
+	mi := &file_kv_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVIntent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVIntent) ProtoMessage() {}
+
+func (x *KVIntent) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVIntent.ProtoReflect.Descriptor instead.
+func (*KVIntent) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *KVIntent) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *KVIntent) GetCoordinator() uint64 {
+	if x != nil {
+		return x.Coordinator
+	}
+	return 0
+}
+
+func (x *KVIntent) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+func (x *KVIntent) GetMadeMs() int64 {
+	if x != nil {
+		return x.MadeMs
+	}
+	return 0
+}
+
+func (x *KVIntent) GetTables() []uint64 {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+// KVIntents is the stored list of a group's prepared transactions, the oldest first.
+type KVIntents struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Intents       []*KVIntent            `protobuf:"bytes,1,rep,name=intents,proto3" json:"intents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVIntents) Reset() {
+	*x = KVIntents{}
+	mi := &file_kv_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVIntents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVIntents) ProtoMessage() {}
+
+func (x *KVIntents) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVIntents.ProtoReflect.Descriptor instead.
+func (*KVIntents) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *KVIntents) GetIntents() []*KVIntent {
+	if x != nil {
+		return x.Intents
+	}
+	return nil
+}
+
+// KVDecide runs the coordinator's parts, and commits the transaction unless a part refuses. Its result has one of txns
+// for each part.
+type KVDecide struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // empty if there are no participants
+	Parts         []*KVPart              `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`
+	Floor         uint64                 `protobuf:"varint,3,opt,name=floor,proto3" json:"floor,omitempty"`    // the highest of the participants
+	Refusal       *Refusal               `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // the transaction has failed already, and this is its result
+	RefusedTable  uint64                 `protobuf:"varint,5,opt,name=refused_table,json=refusedTable,proto3" json:"refused_table,omitempty"`
+	Forget        [][]byte               `protobuf:"bytes,6,rep,name=forget,proto3" json:"forget,omitempty"` // see KVResolve
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVDecide) Reset() {
+	*x = KVDecide{}
+	mi := &file_kv_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVDecide) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVDecide) ProtoMessage() {}
+
+func (x *KVDecide) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVDecide.ProtoReflect.Descriptor instead.
+func (*KVDecide) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *KVDecide) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *KVDecide) GetParts() []*KVPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *KVDecide) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+func (x *KVDecide) GetRefusal() *Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
+func (x *KVDecide) GetRefusedTable() uint64 {
+	if x != nil {
+		return x.RefusedTable
+	}
+	return 0
+}
+
+func (x *KVDecide) GetForget() [][]byte {
+	if x != nil {
+		return x.Forget
+	}
+	return nil
+}
+
+// KVOutcome is how a transaction has ended. The coordinator stores those of committed ones.
+type KVOutcome struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`   // 0: aborted
+	Succeeded     bool                   `protobuf:"varint,3,opt,name=succeeded,proto3" json:"succeeded,omitempty"` // the conditions held
+	Participants  []uint64               `protobuf:"varint,4,rep,packed,name=participants,proto3" json:"participants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVOutcome) Reset() {
+	*x = KVOutcome{}
+	mi := &file_kv_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVOutcome) ProtoMessage() {}
+
+func (x *KVOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVOutcome.ProtoReflect.Descriptor instead.
+func (*KVOutcome) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *KVOutcome) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *KVOutcome) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KVOutcome) GetSucceeded() bool {
+	if x != nil {
+		return x.Succeeded
+	}
+	return false
+}
+
+func (x *KVOutcome) GetParticipants() []uint64 {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+// KVFinish commits or aborts prepared transactions at a participant. It may be repeated.
+type KVFinish struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcomes      []*KVOutcome           `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVFinish) Reset() {
+	*x = KVFinish{}
+	mi := &file_kv_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVFinish) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVFinish) ProtoMessage() {}
+
+func (x *KVFinish) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVFinish.ProtoReflect.Descriptor instead.
+func (*KVFinish) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *KVFinish) GetOutcomes() []*KVOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+// KVResolve asks the coordinator for outcomes, and aborts the transactions that have none.
+type KVResolve struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           [][]byte               `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	Forget        [][]byte               `protobuf:"bytes,2,rep,name=forget,proto3" json:"forget,omitempty"` // transactions that all participants have finished
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVResolve) Reset() {
+	*x = KVResolve{}
+	mi := &file_kv_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVResolve) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVResolve) ProtoMessage() {}
+
+func (x *KVResolve) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVResolve.ProtoReflect.Descriptor instead.
+func (*KVResolve) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *KVResolve) GetIds() [][]byte {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *KVResolve) GetForget() [][]byte {
+	if x != nil {
+		return x.Forget
+	}
+	return nil
+}
+
 type KVResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -3194,16 +3856,19 @@ type KVResult struct {
 	Touches       uint64                 `protobuf:"varint,8,opt,name=touches,proto3" json:"touches,omitempty"` // of FREEZE: see KVTable
 	Intent        *KVLend                `protobuf:"bytes,9,opt,name=intent,proto3" json:"intent,omitempty"`
 	Receipt       *KVReceipt             `protobuf:"bytes,10,opt,name=receipt,proto3" json:"receipt,omitempty"`
-	Txns          []*KVResult            `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`       // of KVTxns: the results of the first transactions; the others have not run
-	Reads         []*KVRead              `protobuf:"bytes,41,rep,name=reads,proto3" json:"reads,omitempty"`     // of one of those
-	Refusal       *Refusal               `protobuf:"bytes,42,opt,name=refusal,proto3" json:"refusal,omitempty"` // of one of those
+	Votes         []*KVVote              `protobuf:"bytes,80,rep,name=votes,proto3" json:"votes,omitempty"`                                    // of KVPrepare, for each part
+	Outcomes      []*KVOutcome           `protobuf:"bytes,81,rep,name=outcomes,proto3" json:"outcomes,omitempty"`                              // of KVResolve; of a KVDecide that has committed, its own
+	RefusedTable  uint64                 `protobuf:"varint,82,opt,name=refused_table,json=refusedTable,proto3" json:"refused_table,omitempty"` // of KVPrepare and KVDecide: the table that refusal is about, if any
+	Txns          []*KVResult            `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`                                      // of KVTxns: the results of the first transactions; the others have not run
+	Reads         []*KVRead              `protobuf:"bytes,41,rep,name=reads,proto3" json:"reads,omitempty"`                                    // of one of those
+	Refusal       *Refusal               `protobuf:"bytes,42,opt,name=refusal,proto3" json:"refusal,omitempty"`                                // of one of those
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3215,7 +3880,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3228,7 +3893,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -3301,6 +3966,27 @@ func (x *KVResult) GetReceipt() *KVReceipt {
 	return nil
 }
 
+func (x *KVResult) GetVotes() []*KVVote {
+	if x != nil {
+		return x.Votes
+	}
+	return nil
+}
+
+func (x *KVResult) GetOutcomes() []*KVOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+func (x *KVResult) GetRefusedTable() uint64 {
+	if x != nil {
+		return x.RefusedTable
+	}
+	return 0
+}
+
 func (x *KVResult) GetTxns() []*KVResult {
 	if x != nil {
 		return x.Txns
@@ -3344,7 +4030,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3356,7 +4042,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3369,7 +4055,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{37}
+	return file_kv_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -3484,7 +4170,10 @@ type KVTable struct {
 	Leaving       bool                   `protobuf:"varint,23,opt,name=leaving,proto3" json:"leaving,omitempty"`                         // one of its ranges is being copied to another group
 	Touches       uint64                 `protobuf:"varint,24,opt,name=touches,proto3" json:"touches,omitempty"`                         // Touched events since that began
 	Intents       uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
-	Cursor        []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the sweep
+	Prepared      uint32                 `protobuf:"varint,80,opt,name=prepared,proto3" json:"prepared,omitempty"`                                // transactions that have locked rows of it
+	PreparedBytes uint64                 `protobuf:"varint,81,opt,name=prepared_bytes,json=preparedBytes,proto3" json:"prepared_bytes,omitempty"` // what they may add, which counts towards the quota
+	Commits       uint64                 `protobuf:"varint,82,opt,name=commits,proto3" json:"commits,omitempty"`                                  // counts the prepares and decisions of transactions over several groups
+	Cursor        []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"`                                     // of the sweep
 	Safeguards    *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
 	BytesAtQuota  uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
 	unknownFields protoimpl.UnknownFields
@@ -3493,7 +4182,7 @@ type KVTable struct {
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +4194,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +4207,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{38}
+	return file_kv_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -3696,6 +4385,27 @@ func (x *KVTable) GetIntents() uint32 {
 	return 0
 }
 
+func (x *KVTable) GetPrepared() uint32 {
+	if x != nil {
+		return x.Prepared
+	}
+	return 0
+}
+
+func (x *KVTable) GetPreparedBytes() uint64 {
+	if x != nil {
+		return x.PreparedBytes
+	}
+	return 0
+}
+
+func (x *KVTable) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
 func (x *KVTable) GetCursor() []byte {
 	if x != nil {
 		return x.Cursor
@@ -3739,7 +4449,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +4461,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +4474,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{39}
+	return file_kv_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -3872,7 +4582,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3884,7 +4594,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3897,7 +4607,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{40}
+	return file_kv_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -3939,8 +4649,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xe2\n" +
-	"\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xd3\f\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -3968,8 +4677,14 @@ const file_kv_proto_rawDesc = "" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
 	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12+\n" +
 	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
+	"\aprepare\x18P \x01(\v2\x18.dc.command.v1.KVPrepareH\x00R\aprepare\x121\n" +
+	"\x06decide\x18Q \x01(\v2\x17.dc.command.v1.KVDecideH\x00R\x06decide\x121\n" +
+	"\x06finish\x18R \x01(\v2\x17.dc.command.v1.KVFinishH\x00R\x06finish\x124\n" +
+	"\aresolve\x18S \x01(\v2\x18.dc.command.v1.KVResolveH\x00R\aresolve\x124\n" +
 	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x126\n" +
-	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12\x18\n" +
+	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12\x1d\n" +
+	"\n" +
+	"any_ranges\x18T \x01(\bR\tanyRanges\x12\x18\n" +
 	"\aorigins\x18\x19 \x01(\bR\aorigins\x12'\n" +
 	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytesB\x04\n" +
 	"\x02op\"A\n" +
@@ -4197,7 +4912,49 @@ const file_kv_proto_rawDesc = "" +
 	"\x03why\x18\x04 \x01(\fR\x03why\"6\n" +
 	"\bKVSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\x8d\x04\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xf8\x01\n" +
+	"\x06KVPart\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12&\n" +
+	"\x03txn\x18\x02 \x01(\v2\x14.dc.command.v1.KVTxnR\x03txn\x125\n" +
+	"\n" +
+	"table_perm\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12'\n" +
+	"\x0felsewhere_bytes\x18\x04 \x01(\x04R\x0eelsewhereBytes\x12)\n" +
+	"\x04vote\x18\x05 \x01(\v2\x15.dc.command.v1.KVVoteR\x04vote\x12%\n" +
+	"\x0ereserved_bytes\x18\x06 \x01(\x04R\rreservedBytes\"l\n" +
+	"\x06KVVote\x12+\n" +
+	"\x04then\x18\x01 \x01(\v2\x17.dc.command.v1.KVResultR\x04then\x125\n" +
+	"\totherwise\x18\x02 \x01(\v2\x17.dc.command.v1.KVResultR\totherwise\"\xca\x01\n" +
+	"\tKVPrepare\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
+	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12+\n" +
+	"\x05parts\x18\x03 \x03(\v2\x15.dc.command.v1.KVPartR\x05parts\x120\n" +
+	"\x06finish\x18\x04 \x03(\v2\x18.dc.command.v1.KVOutcomeR\x06finish\x12,\n" +
+	"\x05fence\x18\x05 \x01(\v2\x16.dc.command.v1.KVFenceR\x05fence\"\x83\x01\n" +
+	"\bKVIntent\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
+	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12\x14\n" +
+	"\x05floor\x18\x03 \x01(\x04R\x05floor\x12\x17\n" +
+	"\amade_ms\x18\x04 \x01(\x03R\x06madeMs\x12\x16\n" +
+	"\x06tables\x18\x05 \x03(\x04R\x06tables\">\n" +
+	"\tKVIntents\x121\n" +
+	"\aintents\x18\x01 \x03(\v2\x17.dc.command.v1.KVIntentR\aintents\"\xcc\x01\n" +
+	"\bKVDecide\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12+\n" +
+	"\x05parts\x18\x02 \x03(\v2\x15.dc.command.v1.KVPartR\x05parts\x12\x14\n" +
+	"\x05floor\x18\x03 \x01(\x04R\x05floor\x120\n" +
+	"\arefusal\x18\x04 \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12#\n" +
+	"\rrefused_table\x18\x05 \x01(\x04R\frefusedTable\x12\x16\n" +
+	"\x06forget\x18\x06 \x03(\fR\x06forget\"y\n" +
+	"\tKVOutcome\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1c\n" +
+	"\tsucceeded\x18\x03 \x01(\bR\tsucceeded\x12\"\n" +
+	"\fparticipants\x18\x04 \x03(\x04R\fparticipants\"@\n" +
+	"\bKVFinish\x124\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x18.dc.command.v1.KVOutcomeR\boutcomes\"5\n" +
+	"\tKVResolve\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\fR\x03ids\x12\x16\n" +
+	"\x06forget\x18\x02 \x03(\fR\x06forget\"\x95\x05\n" +
 	"\bKVResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x03row\x18\x02 \x01(\v2\x14.dc.command.v1.KVRowR\x03row\x12\x1c\n" +
@@ -4210,6 +4967,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x06intent\x18\t \x01(\v2\x15.dc.command.v1.KVLendR\x06intent\x122\n" +
 	"\areceipt\x18\n" +
 	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\x12+\n" +
+	"\x05votes\x18P \x03(\v2\x15.dc.command.v1.KVVoteR\x05votes\x124\n" +
+	"\boutcomes\x18Q \x03(\v2\x18.dc.command.v1.KVOutcomeR\boutcomes\x12#\n" +
+	"\rrefused_table\x18R \x01(\x04R\frefusedTable\x12+\n" +
 	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
 	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
 	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\x99\x02\n" +
@@ -4227,7 +4987,7 @@ const file_kv_proto_rawDesc = "" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
-	"\aemptied\x18\f \x01(\bR\aemptied\"\xf5\x05\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\"\xd2\x06\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -4258,7 +5018,10 @@ const file_kv_proto_rawDesc = "" +
 	"\x04told\x18\x16 \x01(\x04R\x04told\x12\x18\n" +
 	"\aleaving\x18\x17 \x01(\bR\aleaving\x12\x18\n" +
 	"\atouches\x18\x18 \x01(\x04R\atouches\x12\x18\n" +
-	"\aintents\x18\x19 \x01(\rR\aintents\x12\x16\n" +
+	"\aintents\x18\x19 \x01(\rR\aintents\x12\x1a\n" +
+	"\bprepared\x18P \x01(\rR\bprepared\x12%\n" +
+	"\x0eprepared_bytes\x18Q \x01(\x04R\rpreparedBytes\x12\x18\n" +
+	"\acommits\x18R \x01(\x04R\acommits\x12\x16\n" +
 	"\x06cursor\x18\x1a \x01(\fR\x06cursor\x129\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
@@ -4317,7 +5080,7 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),            // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0),  // 1: dc.command.v1.KVMoveStep.Step
@@ -4358,15 +5121,24 @@ var file_kv_proto_goTypes = []any{
 	(*KVLand)(nil),        // 36: dc.command.v1.KVLand
 	(*KVReceipt)(nil),     // 37: dc.command.v1.KVReceipt
 	(*KVSettle)(nil),      // 38: dc.command.v1.KVSettle
-	(*KVResult)(nil),      // 39: dc.command.v1.KVResult
-	(*KVRow)(nil),         // 40: dc.command.v1.KVRow
-	(*KVTable)(nil),       // 41: dc.command.v1.KVTable
-	(*KVRange)(nil),       // 42: dc.command.v1.KVRange
-	(*KVState)(nil),       // 43: dc.command.v1.KVState
-	(*EndTrash)(nil),      // 44: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil), // 45: dc.command.v1.SetSafeguards
-	(*Refusal)(nil),       // 46: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 47: dc.command.v1.Safeguards
+	(*KVPart)(nil),        // 39: dc.command.v1.KVPart
+	(*KVVote)(nil),        // 40: dc.command.v1.KVVote
+	(*KVPrepare)(nil),     // 41: dc.command.v1.KVPrepare
+	(*KVIntent)(nil),      // 42: dc.command.v1.KVIntent
+	(*KVIntents)(nil),     // 43: dc.command.v1.KVIntents
+	(*KVDecide)(nil),      // 44: dc.command.v1.KVDecide
+	(*KVOutcome)(nil),     // 45: dc.command.v1.KVOutcome
+	(*KVFinish)(nil),      // 46: dc.command.v1.KVFinish
+	(*KVResolve)(nil),     // 47: dc.command.v1.KVResolve
+	(*KVResult)(nil),      // 48: dc.command.v1.KVResult
+	(*KVRow)(nil),         // 49: dc.command.v1.KVRow
+	(*KVTable)(nil),       // 50: dc.command.v1.KVTable
+	(*KVRange)(nil),       // 51: dc.command.v1.KVRange
+	(*KVState)(nil),       // 52: dc.command.v1.KVState
+	(*EndTrash)(nil),      // 53: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil), // 54: dc.command.v1.SetSafeguards
+	(*Refusal)(nil),       // 55: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 56: dc.command.v1.Safeguards
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -4393,52 +5165,70 @@ var file_kv_proto_depIdxs = []int32{
 	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
 	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
 	17, // 23: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	26, // 24: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	44, // 25: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	4,  // 26: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 27: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 28: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 29: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 30: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	45, // 31: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	14, // 32: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 33: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 34: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 35: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 36: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	46, // 37: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 38: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 39: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 40: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 41: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 42: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 43: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 44: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	47, // 45: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	42, // 46: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 47: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 48: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 49: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 50: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 51: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 52: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 53: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	40, // 54: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 55: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	40, // 56: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 57: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 58: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 59: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	39, // 60: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 61: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	46, // 62: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	47, // 63: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	2,  // 64: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	65, // [65:65] is the sub-list for method output_type
-	65, // [65:65] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	41, // 24: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	44, // 25: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	46, // 26: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	47, // 27: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	26, // 28: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	53, // 29: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	4,  // 30: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 31: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 32: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 33: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 34: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	54, // 35: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	14, // 36: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 37: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 38: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 39: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 40: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	55, // 41: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 42: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 43: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 44: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 45: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 46: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 47: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 48: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	56, // 49: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	51, // 50: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 51: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 52: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 53: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 54: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 55: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 56: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 57: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	16, // 58: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 59: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 60: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	48, // 61: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	48, // 62: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	39, // 63: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	45, // 64: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	33, // 65: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	42, // 66: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	39, // 67: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	55, // 68: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	45, // 69: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	49, // 70: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 71: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	49, // 72: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 73: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 74: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 75: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	40, // 76: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	45, // 77: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	48, // 78: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 79: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	55, // 80: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	56, // 81: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	2,  // 82: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	83, // [83:83] is the sub-list for method output_type
+	83, // [83:83] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -4472,6 +5262,10 @@ func file_kv_proto_init() {
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
 		(*KVCommand_Txns)(nil),
+		(*KVCommand_Prepare)(nil),
+		(*KVCommand_Decide)(nil),
+		(*KVCommand_Finish)(nil),
+		(*KVCommand_Resolve)(nil),
 		(*KVCommand_Holders)(nil),
 		(*KVCommand_EndTrash)(nil),
 	}
@@ -4491,7 +5285,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   41,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
