@@ -1,0 +1,140 @@
+package text
+
+import (
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/blevesearch/snowballstem"
+	"github.com/blevesearch/snowballstem/danish"
+	"github.com/blevesearch/snowballstem/dutch"
+	"github.com/blevesearch/snowballstem/english"
+	"github.com/blevesearch/snowballstem/french"
+	"github.com/blevesearch/snowballstem/german"
+	"github.com/blevesearch/snowballstem/italian"
+	"github.com/blevesearch/snowballstem/norwegian"
+	"github.com/blevesearch/snowballstem/porter"
+	"github.com/blevesearch/snowballstem/portuguese"
+	"github.com/blevesearch/snowballstem/russian"
+	"github.com/blevesearch/snowballstem/spanish"
+	"github.com/blevesearch/snowballstem/swedish"
+	"golang.org/x/text/cases"
+	"golang.org/x/text/unicode/norm"
+
+	"missingos/srv/dc"
+)
+
+var stemmers = map[string]func(*snowballstem.Env) bool{
+	"danish":     danish.Stem,
+	"dutch":      dutch.Stem,
+	"english":    english.Stem,
+	"french":     french.Stem,
+	"german":     german.Stem,
+	"italian":    italian.Stem,
+	"norwegian":  norwegian.Stem,
+	"porter":     porter.Stem,
+	"portuguese": portuguese.Stem,
+	"russian":    russian.Stem,
+	"spanish":    spanish.Stem,
+	"swedish":    swedish.Stem,
+}
+
+// An Analyzer turns words into terms. The zero value folds case and accents and does not stem. It is safe for
+// concurrent use.
+type Analyzer struct {
+	stem func(*snowballstem.Env) bool
+}
+
+// NewAnalyzer returns an analyzer with the Snowball stemmer of one of [Languages], or with none for "".
+func NewAnalyzer(language string) (Analyzer, error) {
+	stem, ok := stemmers[language]
+	if !ok && language != "" {
+		return Analyzer{}, dc.Errorf(dc.Invalid, "kv.index", "", "no stemmer for %.40q: choose one of %s",
+			language, strings.Join(Languages(), ", "))
+	}
+	return Analyzer{stem}, nil
+}
+
+// Languages returns the names of the stemmers, sorted.
+func Languages() []string { return slices.Sorted(maps.Keys(stemmers)) }
+
+// term never returns an empty string or a zero byte. Accents are removed before stemming, so that a word typed without
+// them always has the same stem.
+func (a Analyzer) term(word string) string {
+	term := fold(word)
+	if len(term) > dc.MaxSearchWordBytes {
+		return strings.ToValidUTF8(term[:dc.MaxSearchWordBytes], "")
+	}
+	if a.stem != nil {
+		env := snowballstem.NewEnv(term)
+		if a.stem(env); env.Current() != "" {
+			return env.Current()
+		}
+	}
+	return term
+}
+
+// fold removes case, and the accents of Latin and Greek letters. In other scripts a mark makes a different letter.
+func fold(word string) string {
+	if utf8.RuneCountInString(word) == len(word) {
+		return strings.ToLower(word)
+	}
+	dropMarks := false
+	return norm.NFC.String(strings.Map(func(r rune) rune {
+		if !unicode.IsMark(r) {
+			dropMarks = unicode.In(r, unicode.Latin, unicode.Greek, unicode.Number)
+		} else if dropMarks || unicode.Is(unicode.Variation_Selector, r) {
+			return -1
+		}
+		return r
+	}, norm.NFD.String(cases.Fold().String(word))))
+}
+
+// A class is the part that a character plays in a word.
+type class uint8
+
+const (
+	separator class = iota
+	letter          // or digit
+	ideograph       // or kana: a word by itself, since Chinese and Japanese are written without spaces
+	mark            // belongs to the character before it
+)
+
+func classOf(r rune) class {
+	switch {
+	case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9':
+		return letter
+	case r < utf8.RuneSelf:
+		return separator
+	case unicode.IsMark(r):
+		return mark
+	case !unicode.In(r, unicode.Letter, unicode.Number, unicode.Co):
+		return separator
+	case unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana):
+		return ideograph
+	}
+	return letter
+}
+
+// words yields the words of a text. Bytes that are not UTF-8 separate words.
+func words(text string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		start, current := 0, separator
+		for i, r := range text {
+			next := classOf(r)
+			if next == mark || next == current && next != ideograph {
+				continue
+			}
+			if current != separator && !yield(text[start:i]) {
+				return
+			}
+			start, current = i, next
+		}
+		if current != separator {
+			yield(text[start:])
+		}
+	}
+}
