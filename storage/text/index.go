@@ -3,7 +3,6 @@ package text
 import (
 	"encoding/binary"
 	"iter"
-	"slices"
 
 	"missingos/srv/dc"
 )
@@ -38,17 +37,6 @@ func Describe(s Store) (Info, error) {
 		info.Bytes += seg.bytes
 	}
 	return info, x.err
-}
-
-// Keys yields the keys of the documents after a key, in byte order. The caller may keep them.
-func Keys(s Store, after []byte) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		for key := range s.Scan(append(nameKey(after), 0), []byte{recordName + 1}) {
-			if !yield(slices.Clone(key[1:])) {
-				return
-			}
-		}
-	}
 }
 
 // The kinds of records. Numbers are big-endian in keys and varints in values.
