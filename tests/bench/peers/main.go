@@ -149,6 +149,7 @@ var sections = []section{
 	{"tables", tables},
 	{"data-quota", dataQuotas},
 	{"table-quota", tableQuotas},
+	{"search", searches},
 	{"floor", floor},
 	{"put", puts},
 	{"get", gets},
