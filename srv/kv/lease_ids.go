@@ -75,8 +75,8 @@ func (w writeSet) leases() (ids []leaseID) {
 		ids = append(ids, treeLease(w.table, w.tree))
 	}
 	for _, key := range w.removed { // a directory gets a record of its own when its last row goes
-		if dirs := parents(key); len(dirs) > 0 {
-			ids = append(ids, keyLease(w.table, dirs[len(dirs)-1]))
+		if dirs := parents([]byte(key.Name)); len(dirs) > 0 {
+			ids = append(ids, keyLease(key.Table, dirs[len(dirs)-1]))
 		}
 	}
 	return ids

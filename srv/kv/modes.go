@@ -206,6 +206,11 @@ func (s *Service) checkChange(ctx context.Context, name string, h *dcpb.Header, 
 func (s *Service) proposeFor(
 	ctx context.Context, r replica.Replica, name string, h *dcpb.Header, op proto.Message,
 ) (*command.KVResult, error) {
+	release, err := s.awaitRows(ctx, r.Group(), func() rowSet { return namedBy(op) })
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	if !untrusted(h) {
 		return s.propose(ctx, r, rpc.RequestID(h), op)
 	}

@@ -54,7 +54,9 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	case c.GetTell().GetSettings() != nil:
 		return s.propose(ctx, rep, id, c.GetTell())
 	case c.GetLand().GetIntent().GetRename() != nil:
-		return s.propose(ctx, rep, id, c.GetLand())
+		return s.proposeFor(ctx, rep, op, r.Header, c.GetLand())
+	case c.GetPrepare() != nil, c.GetFinish() != nil, c.GetResolve() != nil:
+		return s.carryCommit(ctx, r.Header, c)
 	case c.GetMoveStep().GetMove() != nil && c.GetMoveStep().Step >= command.KVMoveStep_ARRIVE && c.GetMoveStep().Step <= command.KVMoveStep_DISCARD:
 		return s.propose(ctx, rep, id, c.GetMoveStep())
 	}

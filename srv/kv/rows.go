@@ -76,7 +76,13 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 	if err := kv.CheckKey(op, r.Key); err != nil {
 		return err
 	}
-	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Key)
+	g := dc.GroupID(r.Header.GetGroup())
+	s.note(g, r.Table, r.Key)
+	release, err := s.awaitRows(ctx, g, func() rowSet { return rowsOf(r.Table, r.Key) })
+	if err != nil {
+		return err
+	}
+	defer release()
 	return s.viewFor(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
 		if err := t.Readable(op, r.Key); err != nil {
 			return err

@@ -181,6 +181,8 @@ func frees(op proto.Message) bool {
 	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold,
 		*command.KVLand, *command.KVSettle, *command.KVHolders, *command.EndTrash:
 		return true
+	case *command.KVFinish, *command.KVResolve:
+		return true
 	case *command.KVSetTable:
 		return op.Safeguards != nil
 	case *command.KVMoveStep:
@@ -211,6 +213,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	}
 	c := kv.Command(s.version(op), op)
 	c.Origins = s.cfg.Format012.Check() == nil
+	c.AnyRanges = c.Origins
 	var err error
 	if c.ElsewhereBytes, err = s.elsewhereBytes(ctx, r, op); err != nil {
 		return nil, err

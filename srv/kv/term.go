@@ -31,6 +31,10 @@ type term struct {
 	r    replica.Replica
 	dirs *shortlease.Dirs // of the tables whose home this is
 
+	queue            *rowQueue
+	outbox           *outbox
+	orphans, forgets *chore // of transactions over several groups: table 0
+
 	sweeps, purges, tells, plans *chore // by table
 	expiries, intents            *chore // of the whole group: table 0
 	prunes                       *chore // the same
@@ -124,20 +128,24 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
+	t.queue, t.outbox = newRowQueue(), newOutbox()
+	t.orphans = newChore("finish transactions", t.resolveOld)
+	t.forgets = newChore("forget transactions", t.forgetFinished)
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), nil)
 	census := newChore("look for work", t.census)
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
 	t.reports = newChore("report a table in the trash", t.report)
 	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
-	for _, c := range []*chore{census, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
+	for _, c := range []*chore{census, t.orphans, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range chores {
+	for _, c := range append(chores, t.orphans, t.forgets) {
 		all.Go(func() { t.run(ctx, c) })
 	}
+	all.Go(func() { t.runOutbox(ctx) })
 	t.runMoves(ctx)
 	all.Wait()
 }
@@ -171,6 +179,11 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 			t.expiries.add(0, ev.AtMs)
 		case kv.Lent:
 			t.intents.add(0, ev.AtMs+lendPatience.Milliseconds())
+		case kv.IntentsChanged:
+			t.queue.locksChanged(ev.Open)
+			t.orphans.add(0, ev.AtMs+resolveAfter.Milliseconds())
+		case kv.Decided:
+			t.outbox.add(ev.Outcome)
 		case kv.Leaving:
 			signal(t.mover.left)
 		case kv.Touched:
@@ -182,6 +195,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 // census finds the tables for which an earlier leader may have left work.
 func (t *term) census(context.Context, uint64) (int64, error) {
 	return 0, t.r.Local(func(rd storage.Reader) error {
+		t.outbox.inherit(rd)
 		for id, table := range kv.Tables(rd, 0) {
 			if table.Told < table.Edition && table.Home == 0 {
 				t.tells.add(id, 0)
@@ -225,6 +239,7 @@ func (t *term) expire(ctx context.Context, _ uint64) (next int64, err error) {
 		return nil
 	})
 	if err == nil && next != 0 && next <= t.r.Clock() {
+		defer t.awaitExpiry(ctx)()
 		_, err = t.do(ctx, &command.KVExpire{})
 	}
 	return next, err

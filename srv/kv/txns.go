@@ -43,6 +43,11 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 	if !r.ReadOnly {
 		return s.request(ctx, op, r.Header, c)
 	}
+	release, err := s.awaitRows(ctx, rep.Group(), func() rowSet { return namedBy(c) })
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	err = rep.View(ctx, func(rd storage.Reader) (err error) {
 		res, err = kv.ReadTxns(rd, c)
 		return err

@@ -13,8 +13,8 @@ import (
 type writeSet struct {
 	table   uint64
 	keys    []shortlease.Key
-	removed [][]byte // those of the keys that may go away
-	tree    []byte   // the one of them whose change can affect what is below it
+	removed []shortlease.Key // those of the keys that may go away
+	tree    []byte           // the one of them whose change can affect what is below it
 }
 
 func changedBy(op proto.Message) (w writeSet) {
@@ -32,6 +32,12 @@ func changedBy(op proto.Message) (w writeSet) {
 		w.addTxns(c)
 	case *command.KVTxns:
 		w.addTxns(c.Txns...)
+	case *command.KVPrepare, *command.KVDecide:
+		for _, p := range partsOf(op) {
+			w.table = p.Txn.Table
+			w.addTxns(p.Txn)
+		}
+	case *command.KVFinish, *command.KVResolve: // locked rows cannot be read, so they have no leases
 	case *command.KVRemove:
 		w.remove(c.Key)
 	case *command.KVSetAttr:
@@ -71,7 +77,7 @@ func (w *writeSet) write(key []byte) {
 
 func (w *writeSet) remove(key []byte) {
 	w.write(key)
-	w.removed = append(w.removed, key)
+	w.removed = append(w.removed, shortlease.Key{Table: w.table, Name: string(key)})
 }
 
 func (w *writeSet) addTxns(txns ...*command.KVTxn) {

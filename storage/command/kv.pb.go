@@ -4439,7 +4439,7 @@ type KVRange struct {
 	Auto          bool                   `protobuf:"varint,7,opt,name=auto,proto3" json:"auto,omitempty"`                              // the leader made its start a bound, and may undo that
 	ChangedMs     int64                  `protobuf:"varint,8,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`   // when it got its epoch
 	JoinedFrom    []byte                 `protobuf:"bytes,9,opt,name=joined_from,json=joinedFrom,proto3" json:"joined_from,omitempty"` // transactions have joined rows from this one
-	JoinedTo      []byte                 `protobuf:"bytes,10,opt,name=joined_to,json=joinedTo,proto3" json:"joined_to,omitempty"`      // to this one: it is not split between them but by a person
+	JoinedTo      []byte                 `protobuf:"bytes,10,opt,name=joined_to,json=joinedTo,proto3" json:"joined_to,omitempty"`      // to this one: automatic splits avoid separating them
 	Source        uint64                 `protobuf:"varint,11,opt,name=source,proto3" json:"source,omitempty"`                         // ARRIVING: from which group
 	Move          uint64                 `protobuf:"varint,12,opt,name=move,proto3" json:"move,omitempty"`                             // ARRIVING: by which of its moves
 	Cursor        []byte                 `protobuf:"bytes,13,opt,name=cursor,proto3" json:"cursor,omitempty"`                          // LEFT: of the purge

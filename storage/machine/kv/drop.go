@@ -27,6 +27,9 @@ func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 		if s.hasRows() {
 			return nil, dc.Errorf(dc.NotEmpty, op, "", dc.TableHasRows)
 		}
+		if s.Record.Prepared > 0 {
+			return nil, dc.Errorf(dc.WrongEpoch, op, "", "a transaction is using the table")
+		}
 	}
 	if s.Record.Safeguards.UsesTrash() {
 		return storeTrashState(a.tx, c.Table, s.Record, s.Record.Safeguards.Trashed(a.tx.Clock())), nil

@@ -28,7 +28,9 @@ import (
 //	n<id>                  KVLend, an intent
 //	l<table><segment>      that row has one (empty)
 //	q<group><id>           KVReceipt of an intent of that group
-//	i, j                   reserved for transactions over ranges: their intents as i<table><segment>..., which move as rows do, and their records
+//	i<table><segment>      the id of the prepared transaction that has locked that row
+//	j<id>                  KVPrepare; without an id, KVIntents
+//	k<id>                  KVOutcome of a committed transaction; without an id, the highest id that was aborted
 const (
 	rowRow       = 'r'
 	rowPack      = 'p'
@@ -42,6 +44,9 @@ const (
 	rowVersion   = 'v'
 	rowConcluded = 'm'
 	rowIntent    = 'n'
+	rowLock      = 'i'
+	rowPrepared  = 'j'
+	rowOutcome   = 'k'
 	rowLent      = 'l'
 	rowReceipt   = 'q'
 

@@ -34,10 +34,10 @@ func (t *Table) notLent(op string, key []byte) error {
 			return dc.Errorf(dc.WrongEpoch, op, shorten(key), "it is being renamed into another group")
 		}
 	}
-	return nil
+	return t.notLocked(op, key)
 }
 
-// lentIn tells whether a row of the part has an intent.
+// lentIn tells whether a row of the part has an intent, of a rename or of a transaction.
 func (s *stage) lentIn(p Part) bool {
 	if s.Record.Intents > 0 {
 		for k := range s.tx.Scan(p.stored(rowLent)[0]) {
@@ -46,7 +46,7 @@ func (s *stage) lentIn(p Part) bool {
 			}
 		}
 	}
-	return false
+	return len(s.PreparedIn(p)) > 0
 }
 
 func (s *stage) lend(c *command.KVLend) (*command.KVResult, error) {

@@ -36,7 +36,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	}
 	res, err := applier{
 		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
-		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(&c),
+		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(&c), anyRanges: c.AnyRanges,
 	}.apply(&c)
 	if err != nil {
 		return nil, err
@@ -52,6 +52,8 @@ type applier struct {
 
 	elsewhereBytes uint64 // see command.KVCommand
 	seesTrash      bool   // the command also applies to a table in the trash
+	anyRanges      bool   // see command.KVCommand
+	revision       uint64 // if not 0, that of all changes; whoever sets it stores the group's revision afterwards
 }
 
 func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
@@ -112,6 +114,21 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	case *command.KVCommand_Holders:
 		return setHolders(a.tx, op.Holders), nil
 	}
+	return a.apply012(c)
+}
+
+// apply012 has more of the commands of format 0.12.
+func (a applier) apply012(c *command.KVCommand) (*command.KVResult, error) {
+	switch op := c.Op.(type) {
+	case *command.KVCommand_Prepare:
+		return a.prepare(op.Prepare), nil
+	case *command.KVCommand_Decide:
+		return a.decide(op.Decide), nil
+	case *command.KVCommand_Finish:
+		return a.finishAll(op.Finish.Outcomes), nil
+	case *command.KVCommand_Resolve:
+		return a.resolve(op.Resolve), nil
+	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }
 
@@ -125,12 +142,20 @@ func (a applier) staged(op string, table uint64, run func(*stage) (*command.KVRe
 	if err != nil {
 		return nil, err
 	}
-	if s.undoBytes > dc.MaxKVUndoBytes {
-		return nil, dc.Errorf(dc.TooLarge, op, "", "one change of a table with history replaces at most %d MiB (MaxKVUndoBytes)", dc.MaxKVUndoBytes/dc.MiB)
+	if err := s.checkUndo(op); err != nil {
+		return nil, err
 	}
 	s.flush()
 	res.Revision = s.state.Revision
 	return res, nil
+}
+
+func (s *stage) checkUndo(op string) error {
+	if s.undoBytes > dc.MaxKVUndoBytes {
+		return dc.Errorf(dc.TooLarge, op, "",
+			"one change of a table with history replaces at most %d MiB (MaxKVUndoBytes)", dc.MaxKVUndoBytes/dc.MiB)
+	}
+	return nil
 }
 
 // amending is staged for a command that changes no row, and has nothing to answer.

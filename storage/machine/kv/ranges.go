@@ -37,7 +37,7 @@ func (s *stage) split(c *command.KVSplit) error {
 		return nil
 	case bytes.Equal(left.Start, c.Key):
 		return dc.Errorf(dc.Exists, op, shorten(c.Key), "a range begins there already")
-	case c.Auto && (!s.Record.Auto || left.Joins(c.Key)):
+	case c.Auto && (!s.Record.Auto || left.Joins(c.Key) && !s.anyRanges):
 		return dc.Errorf(dc.Conflict, op, shorten(c.Key), "only a person splits there")
 	}
 	if err := s.roomForRanges(op, c.Key, 1); err != nil {
@@ -156,12 +156,12 @@ func (s *stage) count(key []byte, rows, size int64) {
 	}
 }
 
-// oneRange makes sure that a transaction lies in one range, wherever its ranges are now: what works must not stop working when one moves. For the
-// same reason the range notes which rows were named together.
-func (s *stage) oneRange(c *command.KVTxn) error {
+// checkRanges makes sure that this group may change all rows of a transaction. Before format 0.12 they must lie in one
+// range. The range of the first notes which of its rows were named together.
+func (s *stage) checkRanges(c *command.KVTxn) error {
 	const op = "kv.txn"
 	keys := TxnKeys(c)
-	if s.Record.Ranges == 0 || len(keys) == 0 {
+	if s.Record.Ranges == 0 && s.Record.Prepared == 0 || len(keys) == 0 {
 		return nil
 	}
 	if err := s.writable(op, keys[0]); err != nil {
@@ -174,6 +174,7 @@ func (s *stage) oneRange(c *command.KVTxn) error {
 			return err
 		}
 		switch route := s.Route(key); {
+		case !in.Span().Has(route) && s.anyRanges:
 		case !in.Span().Has(route):
 			return dc.Errorf(dc.CrossDevice, op, shorten(key), "a transaction lies in one range of its table, and %s is in another one (see .dc/ranges)", shorten(keys[0]))
 		case bytes.Compare(route, least) < 0:

@@ -30,7 +30,7 @@ func (s *stage) checkStaged(op string, beforeBytes uint64) error {
 }
 
 func (s *stage) checkGrowth(op string, key []byte, beforeBytes uint64, growthBytes int) error {
-	quota, used := s.Record.Safeguards.GetQuotaBytes(), beforeBytes+s.elsewhereBytes
+	quota, used := s.Record.Safeguards.GetQuotaBytes(), beforeBytes+s.elsewhereBytes+s.Record.PreparedBytes
 	if quota == 0 || growthBytes <= 0 || used+uint64(growthBytes) <= quota {
 		return nil
 	}

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 	"maps"
 	"slices"
 
@@ -103,12 +104,16 @@ func (s *stage) isBlank(key []byte) bool {
 // nextRevision is the revision of this command's changes.
 func (s *stage) nextRevision() uint64 {
 	if !s.changed {
-		s.changed = true
-		if s.state.Revision++; s.state.Timed {
-			s.state.Revision = max(s.state.Revision, uint64(s.tx.Clock())*1000)
-		}
+		s.changed, s.state.Revision = true, cmp.Or(s.revision, s.revisionAfter(s.state))
 	}
 	return s.state.Revision
+}
+
+func (a applier) revisionAfter(state *command.KVState) uint64 {
+	if state.Timed {
+		return max(state.Revision+1, uint64(a.tx.Clock())*1000)
+	}
+	return state.Revision + 1
 }
 
 // set stages a row (nil: its removal) under a valid key, and keeps the table's totals.

@@ -9,38 +9,58 @@ import (
 	"missingos/storage/command"
 )
 
-func (s *stage) txn(c *command.KVTxn) (*command.KVResult, error) {
-	if n := max(len(c.Conditions), len(c.Then), len(c.Otherwise)); n > dc.MaxKVTxnItems {
-		return nil, dc.Errorf(dc.TooLarge, "kv.txn", "", "%d items exceed the limit of %d of a transaction (MaxKVTxnItems)", n, dc.MaxKVTxnItems)
-	}
-	if err := s.oneRange(c); err != nil {
+func (s *stage) txn(c *command.KVTxn) (res *command.KVResult, err error) {
+	if err := CheckTxnItems(max(len(c.Conditions), len(c.Then), len(c.Otherwise))); err != nil {
 		return nil, err
 	}
-	res := &command.KVResult{Succeeded: true}
-	guard := newGuard("kv.txn", c.Caller, s.row)
+	if err := s.checkRanges(c); err != nil {
+		return nil, err
+	}
+	res = &command.KVResult{}
+	if res.Succeeded, err = s.conditions(c); err != nil {
+		return nil, err
+	}
+	return res, s.branch(c, actionsOf(c, res.Succeeded), res)
+}
+
+// CheckTxnItems refuses a transaction with too many conditions, or too many actions in a branch.
+func CheckTxnItems(n int) error {
+	if n > dc.MaxKVTxnItems {
+		return dc.Errorf(dc.TooLarge, opTxn, "",
+			"%d items exceed the limit of %d of a transaction (MaxKVTxnItems)", n, dc.MaxKVTxnItems)
+	}
+	return nil
+}
+
+func (s *stage) conditions(c *command.KVTxn) (hold bool, _ error) {
+	guard := newGuard(opTxn, c.Caller, s.row)
 	for _, cond := range c.Conditions {
-		if err := guard.CheckCondition(cond); err != nil {
-			return nil, err
-		}
-		if !s.holds(cond) {
-			res.Succeeded = false
-			break
+		if err := guard.CheckCondition(cond); err != nil || !s.holds(cond) {
+			return false, err
 		}
 	}
-	actions := c.Then
-	if !res.Succeeded {
-		actions = c.Otherwise
+	return true, nil
+}
+
+func actionsOf(c *command.KVTxn, succeeded bool) []*command.KVAction {
+	if succeeded {
+		return c.Then
 	}
-	before := s.Record.Bytes
+	return c.Otherwise
+}
+
+// branch checks and stages the actions of one branch.
+func (s *stage) branch(c *command.KVTxn, actions []*command.KVAction, res *command.KVResult) error {
+	guard, before := newGuard(opTxn, c.Caller, s.row), s.Record.Bytes
 	for _, a := range actions {
 		if err := guard.CheckAction(a); err != nil {
-			return nil, err
+			return err
 		}
 		if err := s.act(a, c.Owner, len(actions) == 1, res); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return res, s.checkStaged("kv.txn", before)
+	return s.checkStaged(opTxn, before)
 }
 
 func (s *stage) holds(c *command.KVCondition) bool {

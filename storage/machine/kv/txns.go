@@ -65,7 +65,7 @@ func (s *stage) measuredTxn(x *command.KVTxn) (res *command.KVResult, writtenByt
 func ReadTxns(rd storage.Reader, c *command.KVTxns) (res *command.KVResult, err error) {
 	storage.Changes(rd, 0, func(tx storage.Tx) {
 		var s *stage
-		a := applier{tx: &unpackingTx{tx, unpacked{stored: rd}}, version: Version}
+		a := applier{tx: &unpackingTx{tx, unpacked{stored: rd}}, version: Version, anyRanges: true}
 		if s, err = a.stage("kv.txn", c.Table); err != nil {
 			return
 		}
@@ -120,10 +120,14 @@ func (s *stage) get(key []byte, res *command.KVResult) error {
 		read.Value, read.Version = r.Value, r.Revision
 	}
 	if res.Reads = append(res.Reads, read); readBytes(res) > dc.MaxKVTxnReadBytes {
-		return dc.Errorf(dc.TooLarge, op, shorten(key),
-			"the transaction gets more than %d MiB (MaxKVTxnReadBytes)", dc.MaxKVTxnReadBytes/dc.MiB)
+		return readsTooMuch(key)
 	}
 	return nil
+}
+
+func readsTooMuch(key []byte) error {
+	return dc.Errorf(dc.TooLarge, opTxn, shorten(key),
+		"the transaction gets more than %d MiB (MaxKVTxnReadBytes)", dc.MaxKVTxnReadBytes/dc.MiB)
 }
 
 func readBytes(res *command.KVResult) (n int) {

@@ -1,0 +1,212 @@
+package kv
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"maps"
+	"math/rand/v2"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// The coordinator of a transaction over several tables or groups (docs/design/commit.md).
+
+const (
+	opTxn = "kv.txn"
+	// maxDecideBytes leaves space in a command for its envelope and for KVDecide.Forget.
+	maxDecideBytes = dc.MaxCommandBytes - 16*dc.KiB
+)
+
+// An attempt is one try at a transaction. A retry of the request makes another, and at most one of them commits.
+type attempt struct {
+	*term
+	request  dc.RequestID
+	decision *command.KVDecide
+	asked    []uint64 // the groups that may have prepared
+}
+
+// Commit runs a transaction of which this is the highest group. Every refusal that depends on a state goes through the
+// log, because an earlier attempt may have committed.
+func (s *Service) Commit(ctx context.Context, r *dcpb.KVCommitRequest) (*command.KVResult, error) {
+	rep, _, err := s.admit(opTxn, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil { // the client has seen the gate open, and tries again
+		return nil, dc.Errorf(dc.Unavailable, opTxn, "", "%v", err)
+	}
+	t, err := s.termOf(rep.Group())
+	if err = cmp.Or(err, checkParts(rep.Group(), r.Parts)); err != nil {
+		return nil, err
+	}
+	a := &attempt{term: t, request: rpc.RequestID(r.Header), decision: &command.KVDecide{}}
+	defer func() { t.outbox.end(a.decision.Id) }()
+	if r.Refusal != nil {
+		return a.refuse(ctx, 0, r.Refusal.Err())
+	}
+	brief, cancel := withTimeToAnswer(ctx)
+	defer cancel()
+	for _, p := range r.Parts {
+		if err := a.addPart(brief, r.Header, p); err != nil {
+			return a.refuse(ctx, p.Txn.Table, err)
+		}
+	}
+	if table, err := a.prepareAll(brief); err != nil {
+		return a.refuse(ctx, table, err)
+	}
+	release, err := t.awaitParts(brief, r.Header, a.decision)
+	if err != nil {
+		return a.refuse(ctx, 0, err)
+	}
+	defer release()
+	return a.decide(ctx)
+}
+
+func checkParts(coordinator dc.GroupID, parts []*command.KVPart) error {
+	var conditions, then, otherwise int
+	var highest uint64
+	seen := map[[2]uint64]bool{}
+	for _, p := range parts {
+		place := [2]uint64{p.GetGroup(), p.GetTxn().GetTable()}
+		if p.GetTxn() == nil || len(kv.TxnKeys(p.Txn)) == 0 || seen[place] {
+			return dc.Errorf(dc.Invalid, opTxn, "", "a transaction must have one part for each table and group it uses")
+		}
+		seen[place], highest = true, max(highest, p.Group)
+		conditions += len(p.Txn.Conditions)
+		then += len(p.Txn.Then)
+		otherwise += len(p.Txn.Otherwise)
+	}
+	if highest != uint64(coordinator) {
+		return dc.Errorf(dc.Invalid, opTxn, "", "a transaction must be sent to the highest of its groups")
+	}
+	return kv.CheckTxnItems(max(conditions, then, otherwise))
+}
+
+// addPart copies from a request only what a client may set.
+func (a *attempt) addPart(ctx context.Context, h *dcpb.Header, p *command.KVPart) error {
+	perm, err := a.tablePerm(ctx, h, p.Txn.Table, p.TablePerm)
+	if err != nil {
+		return err
+	}
+	a.decision.Parts = append(a.decision.Parts, &command.KVPart{Group: p.Group, Txn: &command.KVTxn{
+		Table: p.Txn.Table, Conditions: p.Txn.Conditions, Then: p.Txn.Then, Otherwise: p.Txn.Otherwise,
+		Owner: owner(rpc.Principal(h), 0o644), Caller: callerOf(h, perm),
+	}})
+	return nil
+}
+
+// prepareAll asks the other groups in ascending order, so that transactions cannot wait for each other in a cycle.
+func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err error) {
+	c, byGroup := a.decision, map[uint64][]int{}
+	for i, p := range c.Parts {
+		if p.Group != uint64(a.r.Group()) {
+			byGroup[p.Group] = append(byGroup[p.Group], i)
+		}
+	}
+	if len(byGroup) == 0 {
+		return 0, nil
+	}
+	now := a.r.Clock()
+	err = a.r.Local(func(rd storage.Reader) error {
+		c.Id = kv.NewTxnID(rd, now, rand.Uint64())
+		return nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	a.outbox.begin(c.Id)
+	for _, g := range slices.Sorted(maps.Keys(byGroup)) {
+		if table, err := a.prepareIn(ctx, g, byGroup[g]); err != nil {
+			return table, err
+		}
+	}
+	if c.SizeVT() > maxDecideBytes {
+		return 0, dc.Errorf(dc.TooLarge, opTxn, "",
+			"the request and the values that both its branches get exceed %d MiB (MaxCommandBytes)",
+			dc.MaxCommandBytes/dc.MiB)
+	}
+	return 0, nil
+}
+
+// prepareIn replaces some parts of the decision by the votes of their group.
+func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refusedTable uint64, err error) {
+	c := &command.KVPrepare{Id: a.decision.Id, Coordinator: uint64(a.r.Group()), Finish: a.outbox.piggyback(g)}
+	if f := a.request.Fence; !f.IsZero() {
+		c.Fence = &command.KVFence{Lock: []byte(f.Lock), Token: f.Token}
+	}
+	for _, i := range parts {
+		c.Parts = append(c.Parts, a.decision.Parts[i])
+	}
+	res, err := a.carry(ctx, g, c)
+	if res.GetRefusal() == nil {
+		a.asked = append(a.asked, g)
+	}
+	if err != nil {
+		return c.Parts[0].Txn.Table, err
+	}
+	a.delivered(g, c.Finish)
+	for n, vote := range res.Votes {
+		table := &command.KVTxn{Table: c.Parts[n].Txn.Table}
+		a.decision.Parts[parts[n]] = &command.KVPart{Group: g, Txn: table, Vote: vote}
+	}
+	a.decision.Floor = max(a.decision.Floor, res.Revision)
+	return res.RefusedTable, res.Refusal.Err()
+}
+
+func (a *attempt) decide(ctx context.Context) (*command.KVResult, error) {
+	c := a.decision
+	if c.Id == nil {
+		return a.propose(ctx, a.r, a.request, c)
+	}
+	c.Forget = a.outbox.takeFinished()
+	res, err := a.propose(ctx, a.r, a.request, c)
+	if len(res.GetOutcomes()) > 0 && bytes.Equal(res.Outcomes[0].Id, c.Id) {
+		return res, nil // the event kv.Decided has put it into the outbox
+	}
+	a.forgetLater(c.Forget)
+	// After any other error the decision may still be applied. If it is not, the participants will ask.
+	if err == nil || slices.Contains([]dc.Kind{dc.Stale, dc.WrongEpoch, dc.TooLarge, dc.NoSpace}, dc.KindOf(err)) {
+		a.abort()
+	}
+	return res, err
+}
+
+// refuse ends an attempt whose decision was not proposed. After a timeout the client is to try again under a new id.
+func (a *attempt) refuse(ctx context.Context, table uint64, why error) (*command.KVResult, error) {
+	a.abort()
+	switch dc.KindOf(why) {
+	case dc.Unavailable, dc.NotLeader, dc.Interrupted:
+		why = dc.Errorf(dc.WrongEpoch, opTxn, "", "aborted while locking its rows: %v", why)
+	}
+	return a.propose(ctx, a.r, a.request, &command.KVDecide{Refusal: command.NewRefusal(why), RefusedTable: table})
+}
+
+func (a *attempt) abort() { a.outbox.add(&command.KVOutcome{Id: a.decision.Id, Participants: a.asked}) }
+
+// partsOf returns the parts of a transaction that a command runs or prepares in its own group.
+func partsOf(op proto.Message) []*command.KVPart {
+	switch c := op.(type) {
+	case *command.KVPrepare:
+		return c.Parts
+	case *command.KVDecide:
+		return slices.DeleteFunc(slices.Clone(c.Parts), func(p *command.KVPart) bool { return p.Vote != nil })
+	}
+	return nil
+}
+
+// resolve answers a participant about the transactions that this leader is not working on.
+func (t *term) resolve(ctx context.Context, ids [][]byte) (*command.KVResult, error) {
+	if ids = slices.DeleteFunc(slices.Clone(ids), t.outbox.isRunning); len(ids) == 0 {
+		return &command.KVResult{}, nil
+	}
+	return t.do(ctx, &command.KVResolve{Ids: ids})
+}

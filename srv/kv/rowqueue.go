@@ -1,0 +1,269 @@
+package kv
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// Requests wait here, in order of arrival, for the rows that prepared transactions have locked. The state machine
+// refuses a locked row by itself, so the queue only saves retries and prevents starvation.
+
+const (
+	// unknownLocks is rowQueue.locks until the leader has looked.
+	unknownLocks = -1
+	// expiryWait is how long the removal of expired rows waits for locks. It skips the rows that are still locked.
+	expiryWait = 50 * time.Millisecond
+)
+
+type rowID struct {
+	table uint64
+	name  string // the first component of a key
+}
+
+// A rowSet is some rows, or all rows of a table, or of the group if that is 0.
+type rowSet struct {
+	rows  map[rowID]bool
+	whole bool
+	table uint64
+}
+
+func wholeTable(table uint64) rowSet { return rowSet{whole: true, table: table} }
+
+func rowsOf(table uint64, keys ...[]byte) rowSet {
+	return rowSet{rows: map[rowID]bool{}}.with(table, keys)
+}
+
+func (s rowSet) with(table uint64, keys [][]byte) rowSet {
+	for _, key := range keys {
+		s.rows[rowID{table, string(dc.Route(key, false))}] = true
+	}
+	return s
+}
+
+func (s rowSet) covers(table uint64) bool { return s.whole && (s.table == 0 || s.table == table) }
+
+func (s rowSet) overlaps(t rowSet) bool {
+	if s.whole || !t.whole && len(t.rows) < len(s.rows) {
+		s, t = t, s
+	}
+	for row := range s.rows {
+		if t.rows[row] || t.covers(row.table) {
+			return true
+		}
+	}
+	return s.whole && (s.covers(t.table) || t.covers(s.table))
+}
+
+// namedBy returns the rows that a command waits for. A batch of puts waits for none, and one of transactions for those
+// of the first, because the client sends again what was left out.
+func namedBy(op proto.Message) rowSet {
+	switch c := op.(type) {
+	case *command.KVPut, *command.KVRemove, *command.KVMkdir, *command.KVSetAttr, *command.KVLend:
+		table, keys := keysOf(op)
+		return rowsOf(table, keys...)
+	case *command.KVRename:
+		return rowsOf(c.Table, c.From, c.To)
+	case *command.KVLand:
+		return rowsOf(c.Intent.Rename.Table, c.Intent.Rename.To)
+	case *command.KVTxn:
+		return rowsOf(c.Table, kv.TxnKeys(c)...)
+	case *command.KVTxns:
+		return rowsOf(c.Table, kv.TxnKeys(c.Txns[0])...)
+	case *command.KVLoad:
+		keys, _ := kv.LoadKeys(c) // the machine refuses a bad load
+		return rowsOf(c.Table, keys...)
+	case *command.KVDrop:
+		return rowSet{whole: c.OnlyIfEmpty, table: c.Table}
+	}
+	rows := rowsOf(0)
+	for _, p := range partsOf(op) {
+		rows = rows.with(p.Txn.Table, kv.TxnKeys(p.Txn))
+	}
+	return rows
+}
+
+// A purpose says whom a waiter excludes.
+type purpose int
+
+const (
+	using purpose = iota
+	preparing
+	deciding
+	holding
+)
+
+func (p purpose) excludes(q purpose) bool { return p == preparing || p == holding && q == deciding }
+
+type waiter struct {
+	purpose purpose
+	rows    rowSet
+	ignored [][]byte // the transactions whose locks it does not wait for
+	ahead   []chan struct{}
+	left    chan struct{}
+	leave   func() // may be repeated
+}
+
+type rowQueue struct {
+	locks    atomic.Int64 // how many transactions are prepared
+	prepares atomic.Int64 // and how many are in the queue
+
+	mu      sync.Mutex
+	waiters []*waiter
+	changed chan struct{} // closed when the locks change
+}
+
+func newRowQueue() *rowQueue {
+	q := &rowQueue{changed: make(chan struct{})}
+	q.locks.Store(unknownLocks)
+	return q
+}
+
+func (q *rowQueue) enter(p purpose, rows rowSet) *waiter {
+	w, prepares := &waiter{purpose: p, rows: rows, left: make(chan struct{})}, int64(0)
+	if p == preparing {
+		prepares = 1
+	}
+	w.leave = sync.OnceFunc(func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.waiters = slices.DeleteFunc(q.waiters, func(other *waiter) bool { return other == w })
+		q.prepares.Add(-prepares)
+		close(w.left)
+	})
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, other := range q.waiters {
+		if (p.excludes(other.purpose) || other.purpose.excludes(p)) && rows.overlaps(other.rows) {
+			w.ahead = append(w.ahead, other.left)
+		}
+	}
+	q.waiters = append(q.waiters, w)
+	q.prepares.Add(prepares)
+	return w
+}
+
+// locksChanged runs on the apply path.
+func (q *rowQueue) locksChanged(prepared int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.locks.Store(int64(prepared))
+	close(q.changed)
+	q.changed = make(chan struct{})
+}
+
+func (q *rowQueue) nextChange() <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.changed
+}
+
+// awaitRows returns when no transaction has locked the rows. Later prepares of them wait until release is called. In a
+// group without such transactions it costs nothing and holds nothing.
+func (s *Service) awaitRows(ctx context.Context, g dc.GroupID, rows func() rowSet) (release func(), err error) {
+	t := s.leaders.Of(g)
+	if t == nil || t.queue.prepares.Load() == 0 && t.queue.locks.Load() == 0 {
+		return func() {}, nil
+	}
+	return t.await(ctx, t.queue.enter(using, rows()))
+}
+
+// holdRows is like awaitRows, but it always holds the rows, and also against decisions.
+func (s *Service) holdRows(ctx context.Context, g dc.GroupID, rows rowSet) (release func(), err error) {
+	t, err := s.termOf(g)
+	if err != nil {
+		return nil, err
+	}
+	return t.await(ctx, t.queue.enter(holding, rows))
+}
+
+// awaitExpiry gives rows a chance to expire that one transaction after another locks.
+func (t *term) awaitExpiry(ctx context.Context) (release func()) {
+	ctx, cancel := context.WithTimeout(ctx, expiryWait)
+	defer cancel()
+	release, err := t.awaitRows(ctx, t.r.Group(), func() rowSet { return wholeTable(0) })
+	if err != nil {
+		return func() {}
+	}
+	return release
+}
+
+// await waits for those ahead of w, and then for the locks. After an error w has left the queue.
+func (t *term) await(ctx context.Context, w *waiter) (release func(), err error) {
+	ctx, cancel := withTimeToAnswer(ctx)
+	defer cancel()
+	for ; err == nil && len(w.ahead) > 0; w.ahead = w.ahead[1:] {
+		err = t.awaitClosed(ctx, w, w.ahead[0])
+	}
+	for err == nil {
+		changed := t.queue.nextChange()
+		var blocker *command.KVIntent
+		if blocker, err = t.blocker(w); blocker != nil {
+			err = t.awaitClosed(ctx, w, changed)
+		} else if err == nil {
+			return w.leave, nil
+		}
+	}
+	w.leave()
+	return nil, err
+}
+
+func (t *term) awaitClosed(ctx context.Context, w *waiter, c <-chan struct{}) error {
+	select {
+	case <-c:
+		return nil
+	case <-t.leases.ended:
+		return dc.Errorf(dc.NotLeader, "kv", "", "this node no longer leads group %s", t.r.Group())
+	case <-ctx.Done():
+	}
+	if blocker, _ := t.blocker(w); blocker != nil {
+		return dc.Errorf(dc.KindOf(ctx.Err()), "kv", "",
+			"a row is locked by a transaction that waits for group %s; see dcctl status",
+			dc.GroupID(blocker.Coordinator))
+	}
+	return dc.Errorf(dc.KindOf(ctx.Err()), "kv", "", "waiting for earlier transactions: %w", ctx.Err())
+}
+
+// blocker returns a transaction that has locked one of w's rows, or nil.
+func (t *term) blocker(w *waiter) (found *command.KVIntent, err error) {
+	err = t.r.Local(func(rd storage.Reader) error {
+		var id []byte
+		isID := func(other []byte) bool { return bytes.Equal(other, id) }
+		for row := range w.rows.rows {
+			if id = kv.LockedBy(rd, row.table, []byte(row.name)); id != nil && !slices.ContainsFunc(w.ignored, isID) {
+				break
+			}
+			id = nil
+		}
+		if id == nil && !w.rows.whole {
+			return nil
+		}
+		for _, intent := range kv.Prepared(rd) {
+			if isID(intent.Id) || slices.ContainsFunc(intent.Tables, w.rows.covers) {
+				found = intent
+				break
+			}
+		}
+		return nil
+	})
+	return found, err
+}
+
+// withTimeToAnswer ends a little before ctx, so that the caller hears what the request was waiting for.
+func withTimeToAnswer(ctx context.Context) (context.Context, context.CancelFunc) {
+	left := dc.OpTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		left = time.Until(deadline)
+	}
+	return context.WithTimeout(ctx, left-left/8)
+}

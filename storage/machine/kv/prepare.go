@@ -1,0 +1,204 @@
+package kv
+
+import (
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// IntentsChanged is emitted when a transaction is prepared or finished.
+type IntentsChanged struct {
+	Open int // how many are prepared now
+	AtMs int64
+}
+
+// preparedListKey has all intents in one record. A scan for them would pass the tombstones of the finished ones.
+var preparedListKey = []byte{rowPrepared}
+
+func preparedKey(id []byte) []byte { return append([]byte{rowPrepared}, id...) }
+
+// lockKey is the same for a row and all its columns, since a change of one of them examines the others.
+func lockKey(table uint64, key []byte) []byte {
+	return retag(rowLock, rowKey(table, dc.Route(key, false)))
+}
+
+// Prepared returns the transactions that have locked rows of the group, the oldest first.
+func Prepared(r storage.Reader) []*command.KVIntent {
+	list := &command.KVIntents{}
+	load(r, preparedListKey, list)
+	return list.Intents
+}
+
+// LockedBy returns the id of the transaction that has locked the row of a key, or nil.
+func LockedBy(r storage.Reader, table uint64, key []byte) (id []byte) {
+	if len(dc.Route(key, false)) <= dc.MaxNameBytes {
+		id, _ = r.Get(lockKey(table, key))
+	}
+	return id
+}
+
+// PreparedIn returns the transactions that have locked rows of a part of the table.
+func (t *Table) PreparedIn(p Part) []*command.KVIntent {
+	if t.Record.Prepared == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(Prepared(t.r), func(intent *command.KVIntent) bool {
+		i := slices.Index(intent.Tables, t.id)
+		if i < 0 {
+			return true
+		}
+		c := &command.KVPrepare{}
+		load(t.r, preparedKey(intent.Id), c)
+		return !slices.ContainsFunc(TxnKeys(c.Parts[i].Txn), p.Has)
+	})
+}
+
+func (t *Table) notLocked(op string, key []byte) error {
+	if t.Record.Prepared > 0 && LockedBy(t.r, t.id, key) != nil {
+		return dc.Errorf(dc.WrongEpoch, op, shorten(key), "a transaction over several groups has locked it")
+	}
+	return nil
+}
+
+func (a applier) prepare(c *command.KVPrepare) *command.KVResult {
+	a.finishAll(c.Finish)
+	intents := Prepared(a.tx)
+	if len(intents) >= dc.MaxKVPrepared {
+		return Refused(0, dc.Errorf(dc.WrongEpoch, opTxn, "",
+			"%d transactions are in progress in the group (MaxKVPrepared)", len(intents)))
+	}
+	res := a.vote(c.Parts)
+	if res.Refusal != nil {
+		return res
+	}
+	res.Revision = loadState(a.tx).Revision
+	intent := &command.KVIntent{Id: c.Id, Coordinator: c.Coordinator, Floor: res.Revision, MadeMs: a.tx.Clock()}
+	for _, p := range c.Parts {
+		intent.Tables = append(intent.Tables, p.Txn.Table)
+	}
+	a.lock(c)
+	a.storeIntents(append(intents, intent))
+	return res
+}
+
+// vote tries each branch that may be chosen, and notes in the parts by how much their tables may grow.
+func (a applier) vote(parts []*command.KVPart) *command.KVResult {
+	all := &command.KVResult{}
+	read := map[bool]int{} // by branch
+	try := func(p *command.KVPart, succeeded bool) *command.KVResult {
+		if len(actionsOf(p.Txn, succeeded)) == 0 {
+			return &command.KVResult{}
+		}
+		s, res := a.try(p, succeeded)
+		if read[succeeded] += readBytes(res); read[succeeded] > dc.MaxKVTxnReadBytes {
+			return Refused(0, readsTooMuch(nil))
+		}
+		if before := loadTable(a.tx, p.Txn.Table).Bytes; s != nil && s.Record.Bytes > before {
+			p.ReservedBytes = max(p.ReservedBytes, s.Record.Bytes-before)
+		}
+		return res
+	}
+	for _, p := range parts {
+		holds, err := a.test(p)
+		if err != nil {
+			return Refused(p.Txn.Table, err)
+		}
+		vote := &command.KVVote{Otherwise: try(p, false)}
+		if holds {
+			vote.Then = try(p, true)
+		}
+		all.Votes = append(all.Votes, vote)
+	}
+	return all
+}
+
+func (a applier) lock(c *command.KVPrepare) {
+	a.tx.Set(preparedKey(c.Id), encode(&command.KVPrepare{Id: c.Id, Parts: c.Parts}))
+	for _, p := range c.Parts {
+		for _, key := range TxnKeys(p.Txn) {
+			a.tx.Set(lockKey(p.Txn.Table, key), c.Id)
+		}
+		s, _ := a.stage(opTxn, p.Txn.Table) // the vote has opened it
+		s.Record.Commits++
+		s.Record.Prepared++
+		s.Record.PreparedBytes += p.ReservedBytes
+		s.amended = true
+		s.flush()
+	}
+}
+
+func (a applier) unlock(c *command.KVPrepare) {
+	a.tx.Delete(preparedKey(c.Id))
+	for _, p := range c.Parts {
+		for _, key := range TxnKeys(p.Txn) {
+			a.tx.Delete(lockKey(p.Txn.Table, key))
+		}
+	}
+}
+
+func (a applier) storeIntents(intents []*command.KVIntent) {
+	if len(intents) == 0 {
+		a.tx.Delete(preparedListKey)
+	} else {
+		a.tx.Set(preparedListKey, encode(&command.KVIntents{Intents: intents}))
+	}
+	a.tx.Emit(IntentsChanged{len(intents), a.tx.Clock()})
+}
+
+// Finish commits or aborts a prepared transaction, as a KVFinish does.
+func Finish(tx storage.Tx, o *command.KVOutcome) {
+	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, origins: true}
+	a.finishAll([]*command.KVOutcome{o})
+}
+
+func (a applier) finishAll(outcomes []*command.KVOutcome) *command.KVResult {
+	finished := map[string]bool{}
+	for _, o := range outcomes {
+		if c := (&command.KVPrepare{}); load(a.tx, preparedKey(o.Id), c) {
+			a.finish(c, o)
+			finished[string(o.Id)] = true
+		}
+	}
+	if len(finished) > 0 {
+		isFinished := func(intent *command.KVIntent) bool { return finished[string(intent.Id)] }
+		a.storeIntents(slices.DeleteFunc(Prepared(a.tx), isFinished))
+	}
+	return &command.KVResult{}
+}
+
+// finish also applies to a frozen range and to a table in the trash. The part of a dropped table is gone with it.
+func (a applier) finish(c *command.KVPrepare, o *command.KVOutcome) {
+	a.seesTrash, a.revision = true, o.Revision
+	before := loadState(a.tx).Revision
+	a.unlock(c)
+	for _, p := range c.Parts {
+		s, err := a.stage(opTxn, p.Txn.Table)
+		if err != nil {
+			continue
+		}
+		s.Record.Prepared--
+		s.Record.PreparedBytes -= p.ReservedBytes
+		if s.amended = true; o.Revision != 0 {
+			s.redo(p.Txn, o.Succeeded)
+		}
+		s.flush()
+		a.tx.Emit(Changed{s.id})
+	}
+	if o.Revision != 0 {
+		a.setRevision(max(before+1, o.Revision))
+	}
+}
+
+// redo stages a branch that the vote has tried. Its rows have been locked since, so no action can fail. Only [Recover]
+// can have taken a range away.
+func (s *stage) redo(c *command.KVTxn, succeeded bool) {
+	unread := &command.KVResult{}
+	for _, action := range actionsOf(c, succeeded) {
+		if !action.GetGet() && s.RangeAt(s.Route(action.Key)).Readable() {
+			_ = s.act(action, c.Owner, false, unread)
+		}
+	}
+	s.Record.Trimmed = min(s.Record.Trimmed, s.revision)
+}
