@@ -106,22 +106,27 @@ func (r *root) Attr(context.Context) (synth.Attr, error) {
 	return synth.Attr{IsDir: true, Mode: 0o1777, Until: synth.Forever}, nil
 }
 
-// Lookup finds a table. Its descriptor may be a second old, so the table's group is asked whether it still is: a table that was dropped on
-// another node is gone here at once, and its name free.
 func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if name == controlName {
 		return safeguard.Control(r.Key(), safeguards(r.store))
 	}
+	t, err := findTable(ctx, r.store, name)
+	if err != nil {
+		return nil, err
+	}
+	return &dir{store: r.store, open: r.open, table: t}, nil
+}
+
+// findTable looks up a name. Its descriptor may be a second old, so the table's group is asked whether it still exists:
+// a table that was dropped on another node is gone here at once, and its name free.
+func findTable(ctx context.Context, s Store, name string) (client.Descriptor, error) {
 	for try := 0; ; try++ {
-		t, err := r.store.Table(ctx, name)
+		t, err := s.Table(ctx, name)
 		if err != nil {
-			return nil, err
+			return t, err
 		}
-		switch err = r.store.Alive(ctx, t); {
-		case err == nil:
-			return &dir{store: r.store, open: r.open, table: t}, nil
-		case dc.KindOf(err) != dc.NotFound || try > 0: // a second time: dropped and made anew meanwhile
-			return nil, err
+		if err = s.Alive(ctx, t); dc.KindOf(err) != dc.NotFound || try > 0 { // else it may have been created again
+			return t, err
 		}
 	}
 }

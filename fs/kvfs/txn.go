@@ -42,7 +42,7 @@ func txnSpec(s Store, t client.Descriptor) synth.PipelineSpec[fencedTxn] {
 	}
 }
 
-// runTxns runs some of the first requests. One call has one fence.
+// runTxns runs some of the first requests. One call has one fence, and a request that names tables runs alone.
 func runTxns(
 	ctx context.Context, s Store, t client.Descriptor, requests []fencedTxn,
 ) []client.Outcome[client.KVTxnResult] {
@@ -51,15 +51,18 @@ func runTxns(
 		ctx = dc.WithFence(ctx, fence)
 	}
 	t, err := forCaller(ctx, s, t)
+	if err == nil {
+		err = requests[0].findTables(ctx, s)
+	}
 	if err != nil {
 		return client.OneOutcome(client.KVTxnResult{}, err)
 	}
 	batcher, ok := s.(txnBatcher)
-	if !ok {
+	if !ok || requests[0].named != nil {
 		return client.OneOutcome(s.Txn(ctx, t, requests[0].KVTxn))
 	}
 	txns := make([]client.KVTxn, 0, len(requests))
-	for i := 0; i < len(requests) && requests[i].fence == fence; i++ {
+	for i := 0; i < len(requests) && requests[i].fence == fence && requests[i].named == nil; i++ {
 		txns = append(txns, requests[i].KVTxn)
 	}
 	return batcher.Txns(ctx, t, txns)
@@ -73,26 +76,53 @@ func (x *txn) answer(res client.KVTxnResult) []byte {
 	b := strconv.AppendBool(append(make([]byte, 0, size), `{"succeeded":`...), res.Succeeded)
 	b = strconv.AppendUint(append(b, `,"revision":`...), uint64(res.Revision), 10)
 	if len(res.Values) > 0 {
-		sums := map[string]string{}
-		for _, v := range res.Values {
-			sums[string(x.encode([]byte(v.Key)))] = string(bytes.TrimSpace(v.Value))
-		}
-		object, _ := json.Marshal(sums) // strings always encode
-		b = append(append(b, `,"values":`...), object...)
+		b = x.appendSums(b, res)
 	}
-	if len(res.Reads) > 0 {
+	if reads := res.Reads; len(reads) > 0 {
 		b = append(b, `,"results":[`...)
-		for _, r := range res.Reads {
-			b = append(x.appendRead(b, r), ',')
+		for _, a := range x.Branch(res.Succeeded) {
+			if a.Get {
+				b, reads = append(x.appendRead(b, a.Table, reads[0]), ','), reads[1:]
+			}
 		}
 		b[len(b)-1] = ']'
 	}
 	return append(b, "}\n"...)
 }
 
-// appendRead writes a row as a scan does.
-func (x *txn) appendRead(b []byte, r client.KVRead) []byte {
-	b = appendMember(append(b, '{'), "key", x.encode([]byte(r.Key)))
+// appendSums writes the results of the adds: under "values", or under "tables" for those that name their table.
+func (x *txn) appendSums(b []byte, res client.KVTxnResult) []byte {
+	byTable, values := map[string]map[string]string{}, res.Values
+	for _, a := range x.Branch(res.Succeeded) {
+		if a.Add == nil || len(values) == 0 {
+			continue
+		}
+		name := ""
+		if a.Table != nil {
+			name = a.Table.Name
+		}
+		if byTable[name] == nil {
+			byTable[name] = map[string]string{}
+		}
+		byTable[name][string(x.encode([]byte(a.Key)))], values = string(bytes.TrimSpace(values[0].Value)), values[1:]
+	}
+	if own := byTable[""]; own != nil {
+		object, _ := json.Marshal(own) // strings always encode
+		b = append(append(b, `,"values":`...), object...)
+	}
+	if delete(byTable, ""); len(byTable) > 0 {
+		object, _ := json.Marshal(byTable)
+		b = append(append(b, `,"tables":`...), object...)
+	}
+	return b
+}
+
+// appendRead writes a row as a scan does, with its table if the get names one.
+func (x *txn) appendRead(b []byte, table *client.Descriptor, r client.KVRead) []byte {
+	if b = append(b, '{'); table != nil {
+		b = append(appendMember(b, "table", []byte(table.Name)), ',')
+	}
+	b = appendMember(b, "key", x.encode([]byte(r.Key)))
 	switch {
 	case r.Dir:
 		return append(b, `,"dir":true}`...)

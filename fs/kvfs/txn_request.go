@@ -14,6 +14,7 @@ import (
 const txnUsage = `# Write a transaction, then read its answer from the same descriptor:
 # {"if":[{"key":"a","version":3},{"key":"b","absent":true}],"do":[{"put":"a","value":"x"},{"add":"n","by":1},{"delete":"b"}],"else":[]}
 # With "fence":"TOKEN@LOCK" the transaction is refused (ESTALE) if that lock has had a newer holder.
+# With "table":"NAME" a condition or an operation is about a row of that table.
 # {"get":"a"} reads a row. Write many transactions, one on each line, to get a line for each, in order.
 `
 
@@ -28,6 +29,7 @@ type jsonTxn struct {
 }
 
 type jsonCondition struct {
+	Table   *string      `json:"table"`
 	Key     string       `json:"key"`
 	Version *dc.Revision `json:"version"`
 	Absent  *bool        `json:"absent"`
@@ -36,6 +38,7 @@ type jsonCondition struct {
 }
 
 type jsonAction struct {
+	Table  *string `json:"table"`
 	Put    *string `json:"put"`
 	Append *string `json:"append"`
 	Value  *string `json:"value"`
@@ -48,6 +51,7 @@ type jsonAction struct {
 type txn struct {
 	client.KVTxn
 	base64 bool // it was written so, and the keys of its answer are
+	named  []namedRow
 }
 
 // parseTxn reads a transaction, and the fence it is under; the zero one for none.
@@ -76,6 +80,9 @@ func parseTxn(request []byte) (x txn, f dc.Fence, err error) {
 // condition converts a condition. It can have several tests, which must all hold.
 func (x *txn) condition(c jsonCondition) (out client.KVCondition, err error) {
 	if out.Key, err = x.key("key", c.Key); err != nil {
+		return out, err
+	}
+	if out.Table, err = x.table(c.Table, out.Key, false); err != nil {
 		return out, err
 	}
 	if out.Present, out.Absent, err = strict.Existence(c.Present, c.Absent); err != nil {
@@ -121,6 +128,9 @@ func (x *txn) action(a jsonAction) (out client.KVAction, err error) {
 		return out, fmt.Errorf(`%q takes no "by"`, verb)
 	}
 	if out.Key, err = x.key(verb, key); err != nil {
+		return out, err
+	}
+	if out.Table, err = x.table(a.Table, out.Key, a.Get == nil); err != nil {
 		return out, err
 	}
 	switch {

@@ -34,15 +34,23 @@ func NewGuestDoor(node dc.NodeID, log *slog.Logger, g *Guest) *Door {
 }
 
 // Granted says dc.Denied if the caller is a task that may not change all below a path; "" is the root. It is for files through which others are reached.
-func Granted(ctx context.Context, path string) error {
+func Granted(ctx context.Context, path string) error { return granted(ctx, path, true) }
+
+// GrantedToRead is [Granted] for a path that is only read.
+func GrantedToRead(ctx context.Context, path string) error { return granted(ctx, path, false) }
+
+func granted(ctx context.Context, path string, write bool) error {
 	v, ok := ctx.Value(visitKey{}).(visit)
 	if !ok || v.door.guest == nil || len(v.door.guest.Grants) == 0 {
 		return nil
 	}
 	for grant, writable := range v.door.guest.Grants {
-		if writable && strings.HasPrefix(path+"/", grant+"/") {
+		if (writable || !write) && strings.HasPrefix(path+"/", grant+"/") {
 			return nil
 		}
+	}
+	if write && granted(ctx, path, false) == nil {
+		return dc.Errorf(dc.Denied, "", "", "/dc/%s is read-only in the mounts of job %s", path, v.door.guest.Job)
 	}
 	return dc.Errorf(dc.Denied, "", "", "/dc/%s is outside the mounts of job %s", path, v.door.guest.Job)
 }

@@ -68,7 +68,8 @@ type KVCondition struct {
 	Key             string
 	Version         *dc.Revision // 0: there is no row
 	Absent, Present bool
-	Value           []byte // not nil: equal to this
+	Value           []byte      // not nil: equal to this
+	Table           *Descriptor // nil: the table that the transaction is run on
 }
 
 // KVAction is one action of a transaction: exactly one of Put, Append, Add, Delete and Get is set.
@@ -77,7 +78,8 @@ type KVAction struct {
 	Put, Append []byte // not nil
 	Add         *int64
 	Delete      bool
-	Get         bool // dc.Unsupported until the upgrade to 0.12 is finalized
+	Get         bool        // dc.Unsupported until the upgrade to 0.12 is finalized
+	Table       *Descriptor // as in KVCondition
 }
 
 // KVTxn does Then if all conditions hold, else Else, at once.
@@ -86,7 +88,7 @@ type KVTxn struct {
 	Then, Else []KVAction
 }
 
-// KVTxnResult is what a transaction came to. Values are the sums of its adds.
+// KVTxnResult is what a transaction came to. Values are the sums of its adds, in order.
 type KVTxnResult struct {
 	Succeeded bool
 	Revision  dc.Revision
@@ -396,20 +398,33 @@ func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoad
 	return r
 }
 
-// Txn runs a transaction.
+// Txn runs a serializable transaction on rows of any ranges and tables. Until the upgrade to 0.12 is finalized, a
+// second range is dc.CrossDevice and a second table dc.Unsupported.
 func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
-	if x.has(isGet) {
+	if x.has(isGet) || !x.inTable(t) {
 		out := k.Txns(ctx, t, []KVTxn{x})[0]
 		return out.Result, out.Err
 	}
-	reply, err := atKey(ctx, k, k.c.Mutate, t, x.firstKey(), func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
+	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
 		r := &dcpb.KVTxnRequest{Header: h, Table: t.ID, Then: kvActions(x.Then), Otherwise: kvActions(x.Else)}
 		r.TablePerm = tablePerm(ctx, t)
 		for _, c := range x.If {
 			r.Conditions = append(r.Conditions, &dcpb.KVCondition{Key: []byte(c.Key), Version: (*uint64)(c.Version), Absent: c.Absent, Present: c.Present, Value: c.Value})
 		}
 		return c.Txn(ctx, r)
+	}
+	var reply *dcpb.KVTxnReply
+	var divided bool
+	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
+		g := l.groupOf(x.firstKey())
+		if divided = !x.inGroup(l, g) && k.c.cfg.Format012.Check() == nil; !divided {
+			reply, err = kvCall(ctx, k.c.Mutate, g, send)
+		}
+		return err
 	})
+	if divided {
+		return k.commit(ctx, t, x)
+	}
 	if err != nil {
 		return KVTxnResult{}, err
 	}
@@ -422,11 +437,8 @@ func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error
 
 // firstKey is the one that the group goes by as well.
 func (x KVTxn) firstKey() string {
-	if len(x.If) > 0 {
-		return x.If[0].Key
-	}
-	for _, a := range slices.Concat(x.Then, x.Else) {
-		return a.Key
+	for _, key := range x.rows() {
+		return key
 	}
 	return ""
 }

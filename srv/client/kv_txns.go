@@ -25,8 +25,12 @@ type Outcome[R any] struct {
 func OneOutcome[R any](result R, err error) []Outcome[R] { return []Outcome[R]{{result, err}} }
 
 // Txns runs the first of some transactions, in order and with one call, and returns at least one outcome. Those
-// without an outcome have not run. txns must not be empty, and must fit into one command.
+// without an outcome have not run. txns must not be empty, and must fit into one command. A transaction over several
+// groups or tables runs alone.
 func (k *KV) Txns(ctx context.Context, t Descriptor, txns []KVTxn) []Outcome[KVTxnResult] {
+	if !txns[0].inTable(t) {
+		return OneOutcome(k.commit(ctx, t, txns[0]))
+	}
 	if err := k.c.cfg.Format012.Check(); err != nil {
 		if txns[0].has(isGet) {
 			return OneOutcome(KVTxnResult{}, dc.Wrap(err, "kv.txn get", t.Name))
@@ -48,14 +52,19 @@ func (k *KV) Txns(ctx context.Context, t Descriptor, txns []KVTxn) []Outcome[KVT
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(txns[0].firstKey())
 		sent = nil
-		for i := 0; i < len(txns) && l.groupOf(txns[i].firstKey()) == g; i++ {
+		for i := 0; i < len(txns) && txns[i].inTable(t) && txns[i].inGroup(l, g); i++ {
 			sent = append(sent, txns[i].command())
 		}
-		res, err = kvCall(ctx, route, g, send)
+		if len(sent) > 0 {
+			res, err = kvCall(ctx, route, g, send)
+		}
 		return err
 	})
 	if err != nil {
 		return slices.Repeat(OneOutcome(KVTxnResult{}, err), max(len(sent), 1))
+	}
+	if len(sent) == 0 {
+		return OneOutcome(k.commit(ctx, t, txns[0]))
 	}
 	out := make([]Outcome[KVTxnResult], len(res.Txns))
 	for i, r := range res.Txns {

@@ -40,6 +40,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.KV_Puts_FullMethodName:    {Class: guard.User, Check: guard.For(s.checkPuts)},
 		dcpb.KV_Txn_FullMethodName:     inTable(s, (*tablePolicy).txn),
 		dcpb.KV_Txns_FullMethodName:    inTable(s, (*tablePolicy).txns),
+		dcpb.KV_Commit_FullMethodName:  {Class: guard.User, Check: guard.For(s.checkCommit)},
 		dcpb.KV_Load_FullMethodName:    inTable(s, (*tablePolicy).load),
 		dcpb.KV_Rename_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVRenameRequest) error {
 			if err := t.below(dc.VerbRead, r.From); err != nil {

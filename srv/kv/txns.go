@@ -2,10 +2,12 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/replace"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -87,6 +89,27 @@ func (t *tablePolicy) txns(r *dcpb.KVTxnsRequest) error {
 	for i, x := range r.Txns[:min(len(r.Txns), dc.MaxConvoy)] {
 		if err := t.checkTxn(x); err != nil {
 			r.Txns[i] = &command.KVTxn{Refusal: command.NewRefusal(err)}
+		}
+	}
+	return nil
+}
+
+// checkCommit judges all parts of a transaction at its coordinator. A refusal goes through the log, as in txns.
+func (s *Service) checkCommit(ctx context.Context, c *guard.Call, r *dcpb.KVCommitRequest) error {
+	for _, part := range r.Parts {
+		if part.GetTxn() == nil {
+			return dc.Errorf(dc.Invalid, "kv.txn", "", "a part of the transaction is empty")
+		}
+		t, err := s.policyOf(ctx, c, part.Txn.Table)
+		if err == nil {
+			err = t.checkTxn(part.Txn)
+		}
+		if errors.Is(err, dc.Denied) || errors.Is(err, dc.NotFound) {
+			r.Refusal = command.NewRefusal(err)
+			return nil
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
