@@ -20,7 +20,7 @@ import (
 
 func kvSplit() *Command {
 	return onRanges("split", "KEY", "users m", "split a table's range in two; the new range starts at KEY",
-		"A transaction cannot span ranges, so choose a KEY that does not separate rows that change together.")
+		"Transactions are fastest in one group, so choose a KEY that does not separate rows that change together.")
 }
 
 func kvMerge() *Command {

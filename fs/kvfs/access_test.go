@@ -53,7 +53,7 @@ func tableForUsers(t *testing.T) (dir string, shut *atomic.Bool) {
 	}
 	lead := &leading{}
 	kind := kv.New(kv.Config{Replicas: lead, Format012: gate}).Kind()
-	s := &store{local: rpc.NewLocal(), tables: map[string]client.Descriptor{
+	s := &store{local: rpc.NewLocal(), lastID: 1, tables: map[string]client.Descriptor{
 		"t": {Kind: "table", Name: "t", ID: 1, Group: group, UID: 1001, GID: 2001, Mode: 0o777},
 	}}
 	kind.Register(s.local)

@@ -45,8 +45,8 @@ func TestShell(t *testing.T) {
 			"bash: line 2: printf: write error: File exists\n- \"a b\" 2\n\"a b\" k2 6\nk2 - 10\nranges 3\na\nb\nk1\nk2\nk3\nn\n",
 		},
 		{
-			"a txn over two ranges", `exec 3<>.dc/txn; echo '{"do":[{"put":"a","value":"1"},{"put":"n","value":"2"}]}' >&3; cat <&3; head -n1 ../../.dc/errors | grep -o 'kv.txn.*is in another'`,
-			"cat: -: Invalid cross-device link\nkv.txn t/n: a transaction lies in one range of its table, and a is in another\n",
+			"a txn over two ranges",
+			`echo '{"do":[{"put":"a","value":"1"},{"put":"n","value":"2"}]}' | cat > .dc/txn; cat a n`, "12",
 		},
 		{"rename over two ranges", "mv a z; cat z; mv z a; exec 3<>.dc/scan; echo 'format=tsv keys-only' >&3; cat <&3", "1a\nb\nk1\nk2\nk3\nn\n"},
 		{"ranges by their bounds", `for r in '-/"a b"' '"a b"/k2' 'k2/-' '-/"-"' 'k2' '"a"b/c'; do (exec 3<>.dc/scan; echo "range=$r keys-only format=tsv" >&3; cat <&3) 2>&1 | xargs; done`, "a\nb k1\nk2 k3 n\n\ncat: -: Invalid argument\ncat: -: Invalid argument\n"},

@@ -36,6 +36,8 @@ func TestConditionsAreEvaluated(t *testing.T) {
 
 var refusedTxns = map[string]string{
 	`{"if":[{"key":"k"}]}`:                                `needs "version"`,
+	`{"if":[{"table":"","key":"k","absent":true}]}`:       `"table" must be a name`,
+	`{"do":[{"table":"/dc/kv/t","get":"k"}]}`:             `"table" must be a name`,
 	`{"if":[{"absent":true}]}`:                            `"key" must name a row`,
 	`{"if":[{"key":"k","version":null}]}`:                 `"version" in "if" item 1 is null`,
 	`{"if":[{"key":"k","version":-1}]}`:                   `"version" in "if" item 1 must be`,

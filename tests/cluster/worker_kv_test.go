@@ -15,7 +15,7 @@ func init() {
 	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
-		"Txns",
+		"Txns", "Commit",
 		"SetHistory", "SetTable", "Configure", "Drop")
 	rows[dcpb.KVLeases_Connect_FullMethodName], rows[dcpb.KVLeases_Get_FullMethodName] = asNode, asUser
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
@@ -25,6 +25,7 @@ func init() {
 		f.batches(t)
 		f.wholeTables(t)
 		f.policy(t)
+		f.commits(t)
 	}}
 }
 

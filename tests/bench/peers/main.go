@@ -140,6 +140,7 @@ type section struct {
 var sections = []section{
 	{"mount", throughMounts},
 	{"txn", pipelinedTxns},
+	{"txn-groups", txnsOverGroups},
 	{"jobs", jobs},
 	{"files", files},
 	{"s3", objects},
