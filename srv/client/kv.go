@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
@@ -61,6 +62,8 @@ type KVPair struct {
 	Value    []byte
 	Revision dc.Revision // in a scan, and of a change
 	Deleted  bool        // of a change
+
+	Indexed jsonfield.Value // in a scan with an index: the value by which the row was found
 }
 
 // KVCondition is one condition of a transaction; all that is set must hold.
@@ -107,7 +110,16 @@ type KVScan struct {
 	KeysOnly, Reverse bool
 	SkipDenied        bool // leaving out rows that the caller may not read is no error
 
-	denied bool // some were left out
+	// Index selects present rows by a JSON index, and leaves out without an error those that the caller may not read.
+	// From and To are then texts of values (jsonfield.Bounds), and rows come in the order of values and then keys.
+	Index string
+	// Value, in place of From and To, selects the rows with one value (jsonfield.Matches), in key order.
+	Value string
+	// AfterValue is the value of the row After in a range of an index. Without After, all its rows are passed.
+	AfterValue jsonfield.Value
+
+	lookup *dcpb.KVLookup // made of the three, and of From, To and After, which are then empty
+	denied bool           // some were left out
 }
 
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
@@ -80,12 +81,15 @@ func (l *kvLayout) listers(dir, after string) (turns [][]kvShare) {
 //
 // Rows that the caller may not read are left out, and the scan then ends with dc.Denied, after all the others.
 func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
+	if s.lookup == nil && s.Index+s.Value != "" {
+		return k.lookUp(ctx, t, s, fn)
+	}
 	for d, again := (detour{}), false; ; again = true {
 		l, err := k.layout(ctx, t, nil)
 		if err != nil {
 			return k.named(ctx, t, err)
 		}
-		if again || len(l.runs) > 1 || s.At != 0 || s.Start+s.End != "" || !l.modern && s.After+s.Match != "" { // this also waits out an election
+		if again || len(l.runs) > 1 && s.lookup == nil || s.At != 0 || s.Start+s.End != "" || !l.modern && s.After+s.Match != "" { // this also waits out an election
 			if l, err = k.prepare(ctx, t, &s); err != nil {
 				return err
 			}
@@ -94,6 +98,12 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 		cut, err := k.scan(ctx, t, l, &s, fn)
 		if s.After != was {
 			d = detour{}
+		}
+		if cut != nil && s.lookup != nil {
+			if s.After != "" {
+				return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the look-up was cut off after %q: %w", s.After, cut)
+			}
+			cut, err = nil, cut // nothing was delivered, so it can start again
 		}
 		if cut != nil && (s.At == 0 || ctx.Err() != nil) {
 			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; resume with after=%q: %w",
@@ -126,7 +136,7 @@ func (k *KV) prepare(ctx context.Context, t Descriptor, s *KVScan) (*kvLayout, e
 		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "range is not available until all nodes are upgraded")
 	case s.At > st.Revision:
 		return nil, notCome("kv.scan", t, s.At, st)
-	case st.History > 0:
+	case st.History > 0 && s.lookup == nil:
 		s.At = cmp.Or(s.At, st.Revision)
 	}
 	l, err := k.layout(ctx, t, nil)
@@ -175,10 +185,14 @@ func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn 
 		feeds = append(feeds, f)
 		senders.Go(func() { k.feed(ctx, t, share, asked, f) })
 	}
+	index := uint64(0)
 	for _, f := range feeds {
 		page, begun := <-f.pages
 		if !begun {
 			return nil, f.err
+		}
+		if index = cmp.Or(index, page.IndexId); index != page.IndexId {
+			return nil, dc.Errorf(dc.Busy, "kv.scan", "", "index %s is being replaced; try again", s.Index)
 		}
 		if f.rows, s.denied = page.Rows, s.denied || page.Denied; len(l.runs) == 1 {
 			s.At = cmp.Or(s.At, dc.Revision(page.At))
@@ -189,10 +203,12 @@ func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn 
 		if f == nil {
 			return cut, nil
 		}
-		for ; len(f.rows) > 0 && (bound == nil || s.before(f.rows[0].Key, bound)); f.rows = f.rows[1:] {
+		for ; len(f.rows) > 0 && (bound == nil || s.before(f.rows[0], bound)); f.rows = f.rows[1:] {
 			p := f.rows[0]
 			s.After = string(p.Key)
-			if err := fn(KVPair{Key: s.After, Value: p.Value, Revision: dc.Revision(p.Revision)}); err != nil || s.Limit == 1 {
+			row := KVPair{Key: s.After, Value: p.Value, Revision: dc.Revision(p.Revision)}
+			row.Indexed = jsonfield.Value(p.Indexed)
+			if err := fn(row); err != nil || s.Limit == 1 {
 				return nil, callerError(err)
 			}
 			s.Limit -= min(s.Limit, 1)
@@ -208,10 +224,10 @@ func callerError(err error) error {
 	return err
 }
 
-func (s *KVScan) before(a, b []byte) bool { return (dc.CompareKeys(a, b) < 0) != s.Reverse }
+func (s *KVScan) before(a, b *dcpb.KVPair) bool { return (s.compare(a, b) < 0) != s.Reverse }
 
-// next waits until each feed has a row or has ended, and finds the one that comes first and the first key of any other. No feed: all have ended, or one was cut.
-func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound []byte, cut error) {
+// next waits until each feed has a row or has ended, and finds the one that comes first and the first row of any other. No feed: all have ended, or one was cut.
+func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound *dcpb.KVPair, cut error) {
 	for _, f := range feeds {
 		for len(f.rows) == 0 {
 			page, more := <-f.pages
@@ -226,10 +242,10 @@ func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound []byte, cut error) 
 		case len(f.rows) == 0:
 		case first == nil:
 			first = f
-		case s.before(f.rows[0].Key, first.rows[0].Key):
-			first, bound = f, first.rows[0].Key
-		case bound == nil || s.before(f.rows[0].Key, bound):
-			bound = f.rows[0].Key
+		case s.before(f.rows[0], first.rows[0]):
+			first, bound = f, first.rows[0]
+		case bound == nil || s.before(f.rows[0], bound):
+			bound = f.rows[0]
 		}
 	}
 	return first, bound, nil
@@ -243,6 +259,7 @@ func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f 
 		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
 			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), After: []byte(s.After), Prefix: []byte(s.Prefix), Match: s.Match,
 			At: uint64(s.At), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse, Spans: share.spans, TablePerm: tablePerm(ctx, t),
+			Lookup: s.lookup,
 		})
 		for begun := false; err == nil; begun = true {
 			var page *dcpb.KVScanReply

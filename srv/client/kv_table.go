@@ -27,6 +27,7 @@ type KVStat struct {
 	Settings   KVSettings // all zero while some node runs a version before 0.7
 	Ranges     []KVRange  // in order; at least one
 	Safeguards Safeguards
+	Indexes    []KVIndexStat
 }
 
 // KVSettings are those of a table beside its time to live and its history. In a change, zero leaves one as it is.
@@ -207,7 +208,7 @@ func (k *KV) TableStat(ctx context.Context, t Descriptor) (st KVStat, err error)
 func (k *KV) statOf(t Descriptor, said map[dc.GroupID]*dcpb.KVStatReply, ranges []*dcpb.KVRangeInfo) KVStat {
 	home := said[t.Group]
 	st := KVStat{TTL: time.Duration(home.TtlMs) * time.Millisecond, History: time.Duration(home.GetHistoryMs()) * time.Millisecond, Outdated: home.HistoryMs == nil, Hashed: home.Hashed}
-	st.Safeguards = safeguardsOf(home.Safeguards)
+	st.Safeguards, st.Indexes = safeguardsOf(home.Safeguards), indexStats(home, said)
 	if s := home.Settings; s != nil {
 		st.Settings = KVSettings{Versions: s.GetVersions(), Auto: s.Auto, RangeBytes: s.GetRangeBytes(), RangeLoad: s.GetRangeLoad()}
 	}

@@ -148,6 +148,16 @@ const (
 	MaxSessionTTL = 5 * time.Minute
 )
 
+// Limits of the indexes of tables. They are part of the stored format.
+const (
+	MaxKVIndexes        = 16 // of a table
+	MaxKVIndexNameBytes = 64
+	MaxKVIndexValues    = 256 // distinct values of one row in a JSON index; a row with more is left out
+	KVIndexStringBytes  = KiB // of a string that count for its order in an index, and the most digits of a number
+	// MaxKVIndexWriteBytes bounds the index entries that one command writes or removes.
+	MaxKVIndexWriteBytes = 64 * MiB
+)
+
 // Limits of the txn files.
 const (
 	MaxKVPrepared     = 1024     // transactions over several groups that have locked rows in one group

@@ -2161,6 +2161,7 @@ type KVPair struct {
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"` // in a scan
 	Deleted       bool                   `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`   // of a change
+	Indexed       []byte                 `protobuf:"bytes,100,opt,name=indexed,proto3" json:"indexed,omitempty"`  // in a look-up: the jsonfield.Value by which the row was found
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2221,6 +2222,13 @@ func (x *KVPair) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *KVPair) GetIndexed() []byte {
+	if x != nil {
+		return x.Indexed
+	}
+	return nil
 }
 
 type KVLoadRequest struct {
@@ -2310,8 +2318,9 @@ type KVScanRequest struct {
 	KeysOnly      bool                   `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	Reverse       bool                   `protobuf:"varint,8,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	At            uint64                 `protobuf:"varint,9,opt,name=at,proto3" json:"at,omitempty"`
-	After         []byte                 `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"` // in the order of the scan
-	Match         string                 `protobuf:"bytes,11,opt,name=match,proto3" json:"match,omitempty"` // a regular expression for values
+	After         []byte                 `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"`    // in the order of the scan
+	Match         string                 `protobuf:"bytes,11,opt,name=match,proto3" json:"match,omitempty"`    // a regular expression for values
+	Lookup        *KVLookup              `protobuf:"bytes,100,opt,name=lookup,proto3" json:"lookup,omitempty"` // in place of from, to and after
 	Spans         []*KVSpan              `protobuf:"bytes,12,rep,name=spans,proto3" json:"spans,omitempty"`
 	TablePerm     *command.KVOwner       `protobuf:"bytes,13,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
@@ -2425,6 +2434,13 @@ func (x *KVScanRequest) GetMatch() string {
 	return ""
 }
 
+func (x *KVScanRequest) GetLookup() *KVLookup {
+	if x != nil {
+		return x.Lookup
+	}
+	return nil
+}
+
 func (x *KVScanRequest) GetSpans() []*KVSpan {
 	if x != nil {
 		return x.Spans
@@ -2441,6 +2457,7 @@ func (x *KVScanRequest) GetTablePerm() *command.KVOwner {
 
 type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	IndexId       uint64                 `protobuf:"varint,100,opt,name=index_id,json=indexId,proto3" json:"index_id,omitempty"` // in the first, of a look-up
 	Rows          []*KVPair              `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
 	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`         // in the first, of a table with history
 	Denied        bool                   `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"` // rows that the caller may not read were left out
@@ -2476,6 +2493,13 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
 	return file_kv_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *KVScanReply) GetIndexId() uint64 {
+	if x != nil {
+		return x.IndexId
+	}
+	return 0
 }
 
 func (x *KVScanReply) GetRows() []*KVPair {
@@ -2803,6 +2827,7 @@ type KVStatReply struct {
 	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`                               // all nodes run 0.9.0 or later
 	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	Safeguards    *command.Safeguards    `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
+	Indexes       []*KVIndexInfo         `protobuf:"bytes,100,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2931,6 +2956,13 @@ func (x *KVStatReply) GetDirLeaseNs() int64 {
 func (x *KVStatReply) GetSafeguards() *command.Safeguards {
 	if x != nil {
 		return x.Safeguards
+	}
+	return nil
+}
+
+func (x *KVStatReply) GetIndexes() []*KVIndexInfo {
+	if x != nil {
+		return x.Indexes
 	}
 	return nil
 }
@@ -3183,7 +3215,7 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x16kv_index_service.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3377,19 +3409,20 @@ const file_kv_service_proto_rawDesc = "" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12%\n" +
-	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"f\n" +
+	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"\x80\x01\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\adeleted\x18\x04 \x01(\bR\adeleted\"\xbc\x01\n" +
+	"\adeleted\x18\x04 \x01(\bR\adeleted\x12\x18\n" +
+	"\aindexed\x18d \x01(\fR\aindexed\"\xbc\x01\n" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
 	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x14\n" +
 	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x125\n" +
 	"\n" +
-	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xed\x02\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\x96\x03\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3402,11 +3435,13 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\t \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\n" +
 	" \x01(\fR\x05after\x12\x14\n" +
-	"\x05match\x18\v \x01(\tR\x05match\x12#\n" +
+	"\x05match\x18\v \x01(\tR\x05match\x12'\n" +
+	"\x06lookup\x18d \x01(\v2\x0f.dc.v1.KVLookupR\x06lookup\x12#\n" +
 	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
 	"\n" +
-	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"X\n" +
-	"\vKVScanReply\x12!\n" +
+	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"s\n" +
+	"\vKVScanReply\x12\x19\n" +
+	"\bindex_id\x18d \x01(\x04R\aindexId\x12!\n" +
 	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x16\n" +
 	"\x06denied\x18\x03 \x01(\bR\x06denied\"b\n" +
@@ -3432,7 +3467,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
 	"\x06member\x18\x03 \x01(\bR\x06member\x12\x1b\n" +
-	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xd8\x03\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\x86\x04\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -3452,7 +3487,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"dirLeaseNs\x129\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
-	"safeguardsB\r\n" +
+	"safeguards\x12,\n" +
+	"\aindexes\x18d \x03(\v2\x12.dc.v1.KVIndexInfoR\aindexesB\r\n" +
 	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -3570,8 +3606,10 @@ var file_kv_service_proto_goTypes = []any{
 	(*command.KVTxn)(nil),       // 47: dc.command.v1.KVTxn
 	(*command.KVPart)(nil),      // 48: dc.command.v1.KVPart
 	(*command.Refusal)(nil),     // 49: dc.command.v1.Refusal
-	(*command.Safeguards)(nil),  // 50: dc.command.v1.Safeguards
-	(*command.KVResult)(nil),    // 51: dc.command.v1.KVResult
+	(*KVLookup)(nil),            // 50: dc.v1.KVLookup
+	(*command.Safeguards)(nil),  // 51: dc.command.v1.Safeguards
+	(*KVIndexInfo)(nil),         // 52: dc.v1.KVIndexInfo
+	(*command.KVResult)(nil),    // 53: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
 	40, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
@@ -3623,79 +3661,81 @@ var file_kv_service_proto_depIdxs = []int32{
 	28, // 46: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
 	42, // 47: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
 	40, // 48: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	1,  // 49: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	42, // 50: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	28, // 51: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	40, // 52: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	40, // 53: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 54: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	42, // 55: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	28, // 56: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	40, // 57: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	37, // 58: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	45, // 59: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	50, // 60: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	40, // 61: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	40, // 62: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 63: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 64: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 65: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 66: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 67: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 68: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 69: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 70: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 71: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	26, // 72: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
-	29, // 73: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	30, // 74: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	35, // 75: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	38, // 76: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	38, // 77: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	32, // 78: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	33, // 79: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	39, // 80: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 81: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 82: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 83: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 84: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 85: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 86: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 87: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 88: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 89: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 90: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 91: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 92: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 93: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 94: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 95: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 96: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	27, // 97: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	51, // 98: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	51, // 99: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
-	16, // 100: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	31, // 101: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	36, // 102: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 103: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 104: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 105: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	34, // 106: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 107: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 108: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 109: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	51, // 110: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 111: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 112: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 113: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 114: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	51, // 115: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 116: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	90, // [90:117] is the sub-list for method output_type
-	63, // [63:90] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	50, // 49: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
+	1,  // 50: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	42, // 51: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	28, // 52: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	40, // 53: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	40, // 54: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 55: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	42, // 56: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	28, // 57: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	40, // 58: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	37, // 59: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	45, // 60: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	51, // 61: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	52, // 62: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
+	40, // 63: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	40, // 64: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 65: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 66: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 67: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 68: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 69: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 70: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 71: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 72: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 73: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	26, // 74: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	29, // 75: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	30, // 76: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	35, // 77: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	38, // 78: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	38, // 79: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	32, // 80: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	33, // 81: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	39, // 82: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 83: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 84: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 85: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 86: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 87: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 88: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 89: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 90: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 91: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 92: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 93: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 94: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 95: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 96: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 97: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 98: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	27, // 99: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	53, // 100: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	53, // 101: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	16, // 102: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	31, // 103: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	36, // 104: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 105: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 106: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 107: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	34, // 108: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 109: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 110: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 111: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	53, // 112: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 113: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 114: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 115: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 116: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	53, // 117: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 118: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	92, // [92:119] is the sub-list for method output_type
+	65, // [65:92] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3703,6 +3743,7 @@ func file_kv_service_proto_init() {
 	if File_kv_service_proto != nil {
 		return
 	}
+	file_kv_index_service_proto_init()
 	file_rpc_proto_init()
 	file_value_proto_init()
 	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}

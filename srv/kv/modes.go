@@ -258,5 +258,6 @@ func (s *Service) hideFigures(ctx context.Context, r *dcpb.KVStatRequest, reply 
 		return err
 	}
 	reply.Rows, reply.Bytes, reply.MtimeMs, reply.Ranges, reply.Members = 0, 0, 0, nil, nil
+	reply.Indexes = nil
 	return nil
 }

@@ -122,7 +122,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 		t, rev := kv.Totals(rd, r.Table)
 		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs
 		reply.Hashed, reply.Members, reply.Ranges = t.Hashed, t.Members, rangeInfos(g, open, last)
-		reply.Safeguards = t.Safeguards
+		reply.Safeguards, reply.Indexes = t.Safeguards, indexInfos(t)
 		if s.cfg.History() == nil {
 			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
 		}
@@ -179,6 +179,9 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 	c := cmp.Or(r.Settings, &command.KVSetTable{})
 	if c.Safeguards != nil {
 		return s.setSafeguards(ctx, r.Header, c.Table, c.Safeguards)
+	}
+	if c.CreateIndex != nil || c.DropIndex != nil {
+		return s.changeIndexes(ctx, r.Header, c)
 	}
 	return s.changeTable(ctx, "kv.ctl", r.Header, c.Table, c)
 }

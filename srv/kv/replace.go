@@ -111,6 +111,6 @@ func readByTxn(c *command.KVTxn) func(replace.Key) bool {
 
 // readByScan goes by the prefix alone: to wait for a row outside the other bounds costs only time.
 func readByScan(r *dcpb.KVScanRequest) func(replace.Key) bool {
-	values, prefix := r.At == 0 && (!r.KeysOnly || r.Match != ""), string(r.Prefix)
+	values, prefix := r.At == 0 && (!r.KeysOnly || r.Match != "" || r.Lookup != nil), string(r.Prefix)
 	return func(k replace.Key) bool { return values && k.Table == r.Table && strings.HasPrefix(k.Name, prefix) }
 }

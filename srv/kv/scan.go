@@ -50,8 +50,12 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 		if rd, err = kv.At(rd, op, r.Table, r.At); err != nil {
 			return err
 		}
-		page, size, n := &dcpb.KVScanReply{}, 0, uint64(0)
-		if t.HistoryMs > 0 {
+		rows, err := scanned(out.Context(), r, rd, open, part, viewer, r.At != 0 && r.At != uint64(now))
+		if err != nil {
+			return err
+		}
+		page, size, n := &dcpb.KVScanReply{IndexId: open.Index(r.Lookup.GetIndex()).GetSpec().GetId()}, 0, uint64(0)
+		if t.HistoryMs > 0 && r.Lookup == nil {
 			page.At = cmp.Or(r.At, uint64(now))
 		}
 		if len(r.Spans) > 0 { // the client waits until all groups have taken their moment
@@ -60,16 +64,14 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 			}
 			page = &dcpb.KVScanReply{}
 		}
-		spec := kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}
-		isPast := r.At != 0 && r.At != uint64(now)
-		for e, visible := range viewer.Scan(part.Of(rd), isPast, r.Table, spec, toRead(!r.KeysOnly || r.Match != "")) {
+		for e, visible := range rows {
 			if !visible && r.TablePerm == nil { // a node before 0.12 would not notice that something is missing
 				return dc.Errorf(dc.Denied, op, "", "the scan includes rows that the caller may not read")
 			}
 			if !visible {
 				page.Denied, size = true, size+deniedRowBytes
 			} else if r.Match == "" || match.Match(e.Row.Value) {
-				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision}
+				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision, Indexed: []byte(e.Indexed)}
 				if !r.KeysOnly {
 					p.Value = e.Row.Value
 				}
@@ -84,7 +86,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 				page, size = &dcpb.KVScanReply{}, 0
 			}
 		}
-		return out.Send(page)
+		return cmp.Or(out.Context().Err(), out.Send(page))
 	})
 }
 

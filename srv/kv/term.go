@@ -40,6 +40,7 @@ type term struct {
 	prunes                       *chore // the same
 	leases                       rowLeases
 	reports                      *chore // of tables in the trash
+	indexing                     *chore // builds and removes indexes
 	quotas                       sharedquota.Meter
 	mover                        mover
 	traffic                      traffic
@@ -135,6 +136,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	census := newChore("look for work", t.census)
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
 	t.reports = newChore("report a table in the trash", t.report)
+	t.indexing = newChore("build and remove indexes", t.stepIndexes)
 	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
 	for _, c := range []*chore{census, t.orphans, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
@@ -142,7 +144,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.indexing) {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	all.Go(func() { t.runOutbox(ctx) })
@@ -169,6 +171,8 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 			t.sweeps.add(ev.Table, 0)
 		case kv.Trashed:
 			t.reports.add(ev.Table, 0)
+		case kv.Indexing:
+			t.indexing.add(ev.Table, 0)
 		case kv.Abandoned:
 			t.purges.add(ev.Table, 0)
 		case kv.Untold:
@@ -199,6 +203,9 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 		for id, table := range kv.Tables(rd, 0) {
 			if table.Told < table.Edition && table.Home == 0 {
 				t.tells.add(id, 0)
+			}
+			if kv.NeedsIndexStep(table) {
+				t.indexing.add(id, 0)
 			}
 			switch {
 			case table.Dropped && !table.Swept:

@@ -62,7 +62,7 @@ func changedBy(op proto.Message) (w writeSet) {
 			w.keys = []shortlease.Key{{Table: c.Move.Table}}
 		}
 	case *command.KVMkdir, *command.KVSettle, *command.KVSweep, *command.KVPurge, *command.KVSetTable, *command.KVSplit,
-		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders:
+		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders, *command.KVIndexStep:
 	default:
 		w.keys = []shortlease.Key{{}}
 	}

@@ -7,6 +7,7 @@ inputs:
       - storage/command/data.proto
       - storage/command/data_catalog.proto
       - storage/command/kv.proto
+      - storage/command/kv_index.proto
       - storage/command/lock.proto
   - directory: consensus/transport
     paths: [consensus/transport/raft.proto]

@@ -240,6 +240,7 @@ type KVCommand struct {
 	//	*KVCommand_Lend
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
+	//	*KVCommand_IndexStep
 	//	*KVCommand_Txns
 	//	*KVCommand_Prepare
 	//	*KVCommand_Decide
@@ -506,6 +507,15 @@ func (x *KVCommand) GetSettle() *KVSettle {
 	return nil
 }
 
+func (x *KVCommand) GetIndexStep() *KVIndexStep {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_IndexStep); ok {
+			return x.IndexStep
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetTxns() *KVTxns {
 	if x != nil {
 		if x, ok := x.Op.(*KVCommand_Txns); ok {
@@ -687,6 +697,10 @@ type KVCommand_Settle struct {
 	Settle *KVSettle `protobuf:"bytes,24,opt,name=settle,proto3,oneof"`
 }
 
+type KVCommand_IndexStep struct {
+	IndexStep *KVIndexStep `protobuf:"bytes,100,opt,name=index_step,json=indexStep,proto3,oneof"` // format 0.12
+}
+
 type KVCommand_Txns struct {
 	Txns *KVTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
@@ -760,6 +774,8 @@ func (*KVCommand_Lend) isKVCommand_Op() {}
 func (*KVCommand_Land) isKVCommand_Op() {}
 
 func (*KVCommand_Settle) isKVCommand_Op() {}
+
+func (*KVCommand_IndexStep) isKVCommand_Op() {}
 
 func (*KVCommand_Txns) isKVCommand_Op() {}
 
@@ -1378,12 +1394,15 @@ type KVSetTable struct {
 	TtlMs     *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`             // how long a row lives from when its value was replaced; 0: for ever
 	HistoryMs *int64                 `protobuf:"varint,3,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // since 0.6.0
 	// The rest is of version 2; KVTable says what it means.
-	Versions      *uint32        `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
-	Auto          *bool          `protobuf:"varint,5,opt,name=auto,proto3,oneof" json:"auto,omitempty"`
-	RangeBytes    *uint64        `protobuf:"varint,6,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
-	RangeLoad     *uint32        `protobuf:"varint,7,opt,name=range_load,json=rangeLoad,proto3,oneof" json:"range_load,omitempty"`
-	Hash          *uint32        `protobuf:"varint,8,opt,name=hash,proto3,oneof" json:"hash,omitempty"`       // an empty table of one range becomes hashed, with so many ranges
-	Safeguards    *SetSafeguards `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"` // format 0.12
+	Versions   *uint32        `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
+	Auto       *bool          `protobuf:"varint,5,opt,name=auto,proto3,oneof" json:"auto,omitempty"`
+	RangeBytes *uint64        `protobuf:"varint,6,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
+	RangeLoad  *uint32        `protobuf:"varint,7,opt,name=range_load,json=rangeLoad,proto3,oneof" json:"range_load,omitempty"`
+	Hash       *uint32        `protobuf:"varint,8,opt,name=hash,proto3,oneof" json:"hash,omitempty"`       // an empty table of one range becomes hashed, with so many ranges
+	Safeguards *SetSafeguards `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"` // format 0.12
+	// With one of these, all other settings are ignored. Format 0.12.
+	CreateIndex   *KVIndexSpec `protobuf:"bytes,100,opt,name=create_index,json=createIndex,proto3" json:"create_index,omitempty"`
+	DropIndex     *string      `protobuf:"bytes,101,opt,name=drop_index,json=dropIndex,proto3,oneof" json:"drop_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1479,6 +1498,20 @@ func (x *KVSetTable) GetSafeguards() *SetSafeguards {
 		return x.Safeguards
 	}
 	return nil
+}
+
+func (x *KVSetTable) GetCreateIndex() *KVIndexSpec {
+	if x != nil {
+		return x.CreateIndex
+	}
+	return nil
+}
+
+func (x *KVSetTable) GetDropIndex() string {
+	if x != nil && x.DropIndex != nil {
+		return *x.DropIndex
+	}
+	return ""
 }
 
 // KVExpire removes some of the group's rows whose time to live is over.
@@ -2481,6 +2514,7 @@ type KVTell struct {
 	Hashed        bool                   `protobuf:"varint,5,opt,name=hashed,proto3" json:"hashed,omitempty"`
 	Dropped       bool                   `protobuf:"varint,6,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	Safeguards    *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
+	Indexes       []*KVIndexSpec         `protobuf:"bytes,100,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2560,6 +2594,13 @@ func (x *KVTell) GetDropped() bool {
 func (x *KVTell) GetSafeguards() *Safeguards {
 	if x != nil {
 		return x.Safeguards
+	}
+	return nil
+}
+
+func (x *KVTell) GetIndexes() []*KVIndexSpec {
+	if x != nil {
+		return x.Indexes
 	}
 	return nil
 }
@@ -4144,40 +4185,42 @@ func (x *KVRow) GetEmptied() bool {
 
 // KVTable is what a group keeps of a table beside its rows.
 type KVTable struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rows          uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // keys and values
-	Dropped       bool                   `protobuf:"varint,3,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	Swept         bool                   `protobuf:"varint,4,opt,name=swept,proto3" json:"swept,omitempty"` // dropped, and no row is left
-	MtimeMs       int64                  `protobuf:"varint,5,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                 // of rows whose value is replaced; 0: for ever
-	Ranges        uint32                 `protobuf:"varint,7,opt,name=ranges,proto3" json:"ranges,omitempty"`                            // 0: never split; it is one range with id 1 and epoch 1, and no KVRange is kept
-	LastRange     uint64                 `protobuf:"varint,8,opt,name=last_range,json=lastRange,proto3" json:"last_range,omitempty"`     // the newest id, if it was split
-	HistoryMs     int64                  `protobuf:"varint,9,opt,name=history_ms,json=historyMs,proto3" json:"history_ms,omitempty"`     // for how long changes are kept; 0: none are
-	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                           // revision that can be read
-	Trimmed       uint64                 `protobuf:"varint,11,opt,name=trimmed,proto3" json:"trimmed,omitempty"`                         // no change before this revision is stored
-	TrimMs        int64                  `protobuf:"varint,12,opt,name=trim_ms,json=trimMs,proto3" json:"trim_ms,omitempty"`             // when old ones are removed next; 0: none is stored
-	Auto          bool                   `protobuf:"varint,13,opt,name=auto,proto3" json:"auto,omitempty"`                               // ranges split, merge and move by themselves
-	RangeBytes    uint64                 `protobuf:"varint,14,opt,name=range_bytes,json=rangeBytes,proto3" json:"range_bytes,omitempty"` // above which they split; 0: the default
-	RangeLoad     uint32                 `protobuf:"varint,15,opt,name=range_load,json=rangeLoad,proto3" json:"range_load,omitempty"`    // operations a second, likewise
-	Hashed        bool                   `protobuf:"varint,16,opt,name=hashed,proto3" json:"hashed,omitempty"`                           // bounds of ranges are hashes of rows' names
-	Versions      uint32                 `protobuf:"varint,17,opt,name=versions,proto3" json:"versions,omitempty"`                       // values kept of each row, the present one among them; 0: never more than one
-	Flat          bool                   `protobuf:"varint,18,opt,name=flat,proto3" json:"flat,omitempty"`                               // no key has ever had a slash
-	Home          uint64                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`                               // in a member group: the group that decides settings
-	Members       []uint64               `protobuf:"varint,20,rep,packed,name=members,proto3" json:"members,omitempty"`                  // at the home: the other groups that may have ranges
-	Edition       uint64                 `protobuf:"varint,21,opt,name=edition,proto3" json:"edition,omitempty"`                         // of settings, members and the drop, once there are members
-	Told          uint64                 `protobuf:"varint,22,opt,name=told,proto3" json:"told,omitempty"`                               // at the home: the edition that all members know
-	Leaving       bool                   `protobuf:"varint,23,opt,name=leaving,proto3" json:"leaving,omitempty"`                         // one of its ranges is being copied to another group
-	Touches       uint64                 `protobuf:"varint,24,opt,name=touches,proto3" json:"touches,omitempty"`                         // Touched events since that began
-	Intents       uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
-	Prepared      uint32                 `protobuf:"varint,80,opt,name=prepared,proto3" json:"prepared,omitempty"`                                // transactions that have locked rows of it
-	PreparedBytes uint64                 `protobuf:"varint,81,opt,name=prepared_bytes,json=preparedBytes,proto3" json:"prepared_bytes,omitempty"` // what they may add, which counts towards the quota
-	Commits       uint64                 `protobuf:"varint,82,opt,name=commits,proto3" json:"commits,omitempty"`                                  // counts the prepares and decisions of transactions over several groups
-	Cursor        []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"`                                     // of the sweep
-	Safeguards    *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
-	BytesAtQuota  uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Rows           uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
+	Bytes          uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // keys and values
+	Dropped        bool                   `protobuf:"varint,3,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	Swept          bool                   `protobuf:"varint,4,opt,name=swept,proto3" json:"swept,omitempty"` // dropped, and no row is left
+	MtimeMs        int64                  `protobuf:"varint,5,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
+	TtlMs          int64                  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                 // of rows whose value is replaced; 0: for ever
+	Ranges         uint32                 `protobuf:"varint,7,opt,name=ranges,proto3" json:"ranges,omitempty"`                            // 0: never split; it is one range with id 1 and epoch 1, and no KVRange is kept
+	LastRange      uint64                 `protobuf:"varint,8,opt,name=last_range,json=lastRange,proto3" json:"last_range,omitempty"`     // the newest id, if it was split
+	HistoryMs      int64                  `protobuf:"varint,9,opt,name=history_ms,json=historyMs,proto3" json:"history_ms,omitempty"`     // for how long changes are kept; 0: none are
+	Oldest         uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                           // revision that can be read
+	Trimmed        uint64                 `protobuf:"varint,11,opt,name=trimmed,proto3" json:"trimmed,omitempty"`                         // no change before this revision is stored
+	TrimMs         int64                  `protobuf:"varint,12,opt,name=trim_ms,json=trimMs,proto3" json:"trim_ms,omitempty"`             // when old ones are removed next; 0: none is stored
+	Auto           bool                   `protobuf:"varint,13,opt,name=auto,proto3" json:"auto,omitempty"`                               // ranges split, merge and move by themselves
+	RangeBytes     uint64                 `protobuf:"varint,14,opt,name=range_bytes,json=rangeBytes,proto3" json:"range_bytes,omitempty"` // above which they split; 0: the default
+	RangeLoad      uint32                 `protobuf:"varint,15,opt,name=range_load,json=rangeLoad,proto3" json:"range_load,omitempty"`    // operations a second, likewise
+	Hashed         bool                   `protobuf:"varint,16,opt,name=hashed,proto3" json:"hashed,omitempty"`                           // bounds of ranges are hashes of rows' names
+	Versions       uint32                 `protobuf:"varint,17,opt,name=versions,proto3" json:"versions,omitempty"`                       // values kept of each row, the present one among them; 0: never more than one
+	Flat           bool                   `protobuf:"varint,18,opt,name=flat,proto3" json:"flat,omitempty"`                               // no key has ever had a slash
+	Home           uint64                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`                               // in a member group: the group that decides settings
+	Members        []uint64               `protobuf:"varint,20,rep,packed,name=members,proto3" json:"members,omitempty"`                  // at the home: the other groups that may have ranges
+	Edition        uint64                 `protobuf:"varint,21,opt,name=edition,proto3" json:"edition,omitempty"`                         // of settings, members and the drop, once there are members
+	Told           uint64                 `protobuf:"varint,22,opt,name=told,proto3" json:"told,omitempty"`                               // at the home: the edition that all members know
+	Leaving        bool                   `protobuf:"varint,23,opt,name=leaving,proto3" json:"leaving,omitempty"`                         // one of its ranges is being copied to another group
+	Touches        uint64                 `protobuf:"varint,24,opt,name=touches,proto3" json:"touches,omitempty"`                         // Touched events since that began
+	Intents        uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
+	Prepared       uint32                 `protobuf:"varint,80,opt,name=prepared,proto3" json:"prepared,omitempty"`                                // transactions that have locked rows of it
+	PreparedBytes  uint64                 `protobuf:"varint,81,opt,name=prepared_bytes,json=preparedBytes,proto3" json:"prepared_bytes,omitempty"` // what they may add, which counts towards the quota
+	Commits        uint64                 `protobuf:"varint,82,opt,name=commits,proto3" json:"commits,omitempty"`                                  // counts the prepares and decisions of transactions over several groups
+	Cursor         []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"`                                     // of the sweep
+	Indexes        []*KVIndex             `protobuf:"bytes,100,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	DroppedIndexes []*KVIndex             `protobuf:"bytes,101,rep,name=dropped_indexes,json=droppedIndexes,proto3" json:"dropped_indexes,omitempty"` // whose records are being removed
+	Safeguards     *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
+	BytesAtQuota   uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KVTable) Reset() {
@@ -4409,6 +4452,20 @@ func (x *KVTable) GetCommits() uint64 {
 func (x *KVTable) GetCursor() []byte {
 	if x != nil {
 		return x.Cursor
+	}
+	return nil
+}
+
+func (x *KVTable) GetIndexes() []*KVIndex {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *KVTable) GetDroppedIndexes() []*KVIndex {
+	if x != nil {
+		return x.DroppedIndexes
 	}
 	return nil
 }
@@ -4649,7 +4706,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xd3\f\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\"\x90\r\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -4675,7 +4732,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x05purge\x18\x15 \x01(\v2\x16.dc.command.v1.KVPurgeH\x00R\x05purge\x12+\n" +
 	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
-	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12+\n" +
+	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12;\n" +
+	"\n" +
+	"index_step\x18d \x01(\v2\x1a.dc.command.v1.KVIndexStepH\x00R\tindexStep\x12+\n" +
 	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
 	"\aprepare\x18P \x01(\v2\x18.dc.command.v1.KVPrepareH\x00R\aprepare\x121\n" +
 	"\x06decide\x18Q \x01(\v2\x17.dc.command.v1.KVDecideH\x00R\x06decide\x121\n" +
@@ -4743,7 +4802,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
 	"\t_mtime_msB\t\n" +
-	"\a_ttl_ms\"\x95\x03\n" +
+	"\a_ttl_ms\"\x87\x04\n" +
 	"\n" +
 	"KVSetTable\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x1a\n" +
@@ -4759,14 +4818,18 @@ const file_kv_proto_rawDesc = "" +
 	"\x04hash\x18\b \x01(\rH\x06R\x04hash\x88\x01\x01\x12<\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x1c.dc.command.v1.SetSafeguardsR\n" +
-	"safeguardsB\t\n" +
+	"safeguards\x12=\n" +
+	"\fcreate_index\x18d \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\vcreateIndex\x12\"\n" +
+	"\n" +
+	"drop_index\x18e \x01(\tH\aR\tdropIndex\x88\x01\x01B\t\n" +
 	"\a_ttl_msB\r\n" +
 	"\v_history_msB\v\n" +
 	"\t_versionsB\a\n" +
 	"\x05_autoB\x0e\n" +
 	"\f_range_bytesB\r\n" +
 	"\v_range_loadB\a\n" +
-	"\x05_hash\"\n" +
+	"\x05_hashB\r\n" +
+	"\v_drop_index\"\n" +
 	"\n" +
 	"\bKVExpire\"\xa1\x01\n" +
 	"\vKVCondition\x12\x10\n" +
@@ -4836,7 +4899,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"4\n" +
 	"\x06KVJoin\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\x04R\x05group\"\xf0\x01\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"\xa6\x02\n" +
 	"\x06KVTell\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\x04R\x04home\x12\x18\n" +
@@ -4846,7 +4909,8 @@ const file_kv_proto_rawDesc = "" +
 	"\adropped\x18\x06 \x01(\bR\adropped\x129\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
-	"safeguards\"8\n" +
+	"safeguards\x124\n" +
+	"\aindexes\x18d \x03(\v2\x1a.dc.command.v1.KVIndexSpecR\aindexes\"8\n" +
 	"\x06KVTold\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x18\n" +
 	"\aedition\x18\x02 \x01(\x04R\aedition\"\x80\x02\n" +
@@ -4987,7 +5051,7 @@ const file_kv_proto_rawDesc = "" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
-	"\aemptied\x18\f \x01(\bR\aemptied\"\xd2\x06\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\"\xc5\a\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5022,7 +5086,9 @@ const file_kv_proto_rawDesc = "" +
 	"\bprepared\x18P \x01(\rR\bprepared\x12%\n" +
 	"\x0eprepared_bytes\x18Q \x01(\x04R\rpreparedBytes\x12\x18\n" +
 	"\acommits\x18R \x01(\x04R\acommits\x12\x16\n" +
-	"\x06cursor\x18\x1a \x01(\fR\x06cursor\x129\n" +
+	"\x06cursor\x18\x1a \x01(\fR\x06cursor\x120\n" +
+	"\aindexes\x18d \x03(\v2\x16.dc.command.v1.KVIndexR\aindexes\x12?\n" +
+	"\x0fdropped_indexes\x18e \x03(\v2\x16.dc.command.v1.KVIndexR\x0edroppedIndexes\x129\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
 	"safeguards\x12$\n" +
@@ -5135,10 +5201,13 @@ var file_kv_proto_goTypes = []any{
 	(*KVTable)(nil),       // 50: dc.command.v1.KVTable
 	(*KVRange)(nil),       // 51: dc.command.v1.KVRange
 	(*KVState)(nil),       // 52: dc.command.v1.KVState
-	(*EndTrash)(nil),      // 53: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil), // 54: dc.command.v1.SetSafeguards
-	(*Refusal)(nil),       // 55: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 56: dc.command.v1.Safeguards
+	(*KVIndexStep)(nil),   // 53: dc.command.v1.KVIndexStep
+	(*EndTrash)(nil),      // 54: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil), // 55: dc.command.v1.SetSafeguards
+	(*KVIndexSpec)(nil),   // 56: dc.command.v1.KVIndexSpec
+	(*Refusal)(nil),       // 57: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 58: dc.command.v1.Safeguards
+	(*KVIndex)(nil),       // 59: dc.command.v1.KVIndex
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -5164,71 +5233,76 @@ var file_kv_proto_depIdxs = []int32{
 	35, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
 	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
 	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	17, // 23: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	41, // 24: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
-	44, // 25: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
-	46, // 26: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
-	47, // 27: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
-	26, // 28: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	53, // 29: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	4,  // 30: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 31: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 32: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 33: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 34: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	54, // 35: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	14, // 36: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 37: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 38: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 39: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 40: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	55, // 41: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 42: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 43: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 44: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 45: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 46: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 47: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 48: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	56, // 49: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	51, // 50: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 51: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 52: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 53: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 54: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 55: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 56: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 57: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	16, // 58: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 59: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 60: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	48, // 61: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	48, // 62: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	39, // 63: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	45, // 64: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	33, // 65: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	42, // 66: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	39, // 67: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	55, // 68: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	45, // 69: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	49, // 70: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 71: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	49, // 72: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 73: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 74: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 75: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	40, // 76: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	45, // 77: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	48, // 78: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 79: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	55, // 80: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	56, // 81: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	2,  // 82: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	83, // [83:83] is the sub-list for method output_type
-	83, // [83:83] is the sub-list for method input_type
-	83, // [83:83] is the sub-list for extension type_name
-	83, // [83:83] is the sub-list for extension extendee
-	0,  // [0:83] is the sub-list for field type_name
+	53, // 23: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
+	17, // 24: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	41, // 25: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	44, // 26: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	46, // 27: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	47, // 28: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	26, // 29: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	54, // 30: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	4,  // 31: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 32: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 33: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 34: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 35: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	55, // 36: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	56, // 37: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	14, // 38: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 39: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 40: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 41: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 42: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	57, // 43: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 44: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 45: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 46: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 47: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 48: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 49: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 50: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	58, // 51: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	56, // 52: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	51, // 53: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 54: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 55: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 56: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 57: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 58: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 59: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 60: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	16, // 61: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 62: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 63: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	48, // 64: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	48, // 65: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	39, // 66: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	45, // 67: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	33, // 68: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	42, // 69: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	39, // 70: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	57, // 71: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	45, // 72: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	49, // 73: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 74: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	49, // 75: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 76: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 77: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 78: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	40, // 79: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	45, // 80: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	48, // 81: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 82: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	57, // 83: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	59, // 84: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	59, // 85: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	58, // 86: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	2,  // 87: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -5237,6 +5311,7 @@ func file_kv_proto_init() {
 		return
 	}
 	file_common_proto_init()
+	file_kv_index_proto_init()
 	file_kv_proto_msgTypes[0].OneofWrappers = []any{
 		(*KVCommand_Put)(nil),
 		(*KVCommand_Remove)(nil),
@@ -5261,6 +5336,7 @@ func file_kv_proto_init() {
 		(*KVCommand_Lend)(nil),
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
+		(*KVCommand_IndexStep)(nil),
 		(*KVCommand_Txns)(nil),
 		(*KVCommand_Prepare)(nil),
 		(*KVCommand_Decide)(nil),

@@ -90,6 +90,7 @@ func (s *stage) file(g *Range, rec *command.KVRecord, first bool) {
 			before, was = s.tx.Get(rec.Key)
 		}
 		s.reindex(key, g.tally(key, before, was, -1), g.tally(key, rec.Value, !rec.Gone, +1))
+		s.indexRecord(rec, before, was)
 		s.Record.Flat = s.Record.Flat && bytes.IndexByte(key, '/') < 0
 	case rowUndo:
 		stored, revision := takeUndo(rec.Key)

@@ -52,7 +52,7 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
 	}
 	var spans []storage.Span
-	for _, kind := range []byte{rowRow, rowUndo, rowMark, rowVersion, rowLent, rowPack} {
+	for _, kind := range append([]byte{rowRow, rowUndo, rowMark, rowVersion, rowLent, rowPack}, indexKinds...) {
 		spans = append(spans, keysUnder(retag(kind, tablePrefix(c.Table))))
 	}
 	var keys [][]byte
@@ -70,6 +70,7 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		}
 		keys = append(keys, boundsKey(c.Table), extentKey(tablePrefix(c.Table)))
 		t.Rows, t.Bytes, t.Ranges, t.Cursor, t.Swept = 0, 0, 0, nil, true
+		t.Indexes, t.DroppedIndexes = nil, nil
 	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
 		t.Cursor = keys[len(keys)-1]
 	}

@@ -23,6 +23,7 @@ import (
 //	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
 //	c<table><revision><segment>...     the mark of that change: its time and kind
 //	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions; under revision 0 the list of those kept
+//	y<table><index><value><segment>... an entry of a JSON index (empty)
 //	o                      KVMove, of the range that is leaving
 //	m<group>               the last move from that group that was concluded here
 //	n<id>                  KVLend, an intent
@@ -42,6 +43,7 @@ const (
 	rowMark      = 'c'
 	rowBounds    = 'b'
 	rowVersion   = 'v'
+	rowEntry     = 'y'
 	rowConcluded = 'm'
 	rowIntent    = 'n'
 	rowLock      = 'i'

@@ -81,6 +81,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.staged("kv.load", op.Load.Table, func(s *stage) (*command.KVResult, error) { return s.load(op.Load) })
 	case *command.KVCommand_SetTable:
 		return a.staged("kv.ctl", op.SetTable.Table, func(s *stage) (*command.KVResult, error) { return s.setTable(op.SetTable) })
+	case *command.KVCommand_IndexStep:
+		return a.amending("kv.index", op.IndexStep.Table, (*stage).indexStep)
 	case *command.KVCommand_Expire:
 		return a.expire()
 	case *command.KVCommand_Drop:

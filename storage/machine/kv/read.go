@@ -5,6 +5,7 @@ import (
 	"iter"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/tuple"
@@ -14,6 +15,8 @@ import (
 type Entry struct {
 	Key []byte // a name, or the whole key
 	Row *command.KVRow
+
+	Indexed jsonfield.Value // by which a look-up has found the row
 }
 
 // Row reads a row or directory; nil if there is none. A directory that exists only by the rows below it has no owner and no times.

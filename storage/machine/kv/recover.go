@@ -244,7 +244,7 @@ func awards(claims []claim, self dc.GroupID) (all []award, epoch uint64) {
 func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (incomplete bool) {
 	tell := &command.KVTell{
 		Table: t.id, Home: uint64(t.groups[0]), Edition: t.latest.Edition, Settings: Settings(t.latest),
-		Hashed: t.latest.Hashed, Dropped: t.dropped, Safeguards: t.latest.Safeguards,
+		Hashed: t.latest.Hashed, Dropped: t.dropped, Safeguards: t.latest.Safeguards, Indexes: indexSpecs(t.latest),
 	}
 	_, _ = a.tell(tell) // it fails only for a dropped table, as the next line does
 	s, err := a.stage("", t.id)

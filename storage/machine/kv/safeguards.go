@@ -69,6 +69,7 @@ func setSafeguards(tx storage.Tx, id uint64, t *command.KVTable, next *command.S
 		tx.Emit(Changed{id}) // ends watches
 	case was && !next.InTrash(): // the leader has left its ranges alone meanwhile
 		tx.Emit(Abandoned{id})
+		resumeIndexing(tx, id, t)
 		tx.Emit(Resized{id, tx.Clock()})
 	}
 	t.Safeguards = next

@@ -22,6 +22,9 @@ func Settings(t *command.KVTable) *command.KVSetTable {
 
 func (s *stage) setTable(c *command.KVSetTable) (*command.KVResult, error) {
 	const op = "kv.ctl"
+	if c.CreateIndex != nil || c.DropIndex != nil {
+		return s.changeIndexes(c)
+	}
 	if err := cmp.Or(CheckTTL(op, c.GetTtlMs()), CheckTTL(op, c.GetHistoryMs())); err != nil {
 		return nil, err
 	}
@@ -96,7 +99,7 @@ func Telling(r storage.Reader, home dc.GroupID, table uint64) (c *command.KVTell
 	}
 	return &command.KVTell{
 		Table: table, Home: uint64(home), Edition: t.Edition, Settings: Settings(t), Hashed: t.Hashed,
-		Dropped: t.Dropped, Safeguards: t.Safeguards,
+		Dropped: t.Dropped, Safeguards: t.Safeguards, Indexes: indexSpecs(t),
 	}, t.Members
 }
 
@@ -119,6 +122,7 @@ func (a applier) tell(c *command.KVTell) (*command.KVResult, error) {
 		}
 		s.Record.Home, s.Record.Edition, s.Record.Hashed, s.state.Timed = c.Home, c.Edition, c.Hashed, true
 		s.configure(c.Settings)
+		s.setIndexes(c.Indexes)
 		setSafeguards(s.tx, s.id, s.Record, c.Safeguards)
 		return nil
 	})

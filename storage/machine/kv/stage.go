@@ -130,7 +130,7 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 	if r != nil && !r.Dir {
 		s.count(key, 1, int64(len(key)+len(r.Value)))
 	}
-	if s.rows.put(s.lastRow.stored, r) != nil {
+	if s.rows.put(s.lastRow.stored, old, r) != nil {
 		s.countBelow(key, -1)
 	}
 	if r != nil {
@@ -183,6 +183,7 @@ func (s *stage) flushRows() {
 	packed := s.rows.all[:0]
 	for _, staged := range s.rows.all {
 		stored, r := staged.stored, staged.row
+		s.updateIndexes(stored, staged.old, r)
 		if s.Record.Versions > 0 {
 			s.keepVersion(stored, r)
 		}

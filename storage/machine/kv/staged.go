@@ -11,6 +11,7 @@ import (
 type stagedRow struct {
 	stored []byte
 	row    *command.KVRow
+	old    *command.KVRow // what is stored
 }
 
 // bytes is about what the row takes in a pack.
@@ -41,8 +42,8 @@ func (s *stagedRows) before(stored []byte) bool {
 	return len(s.all) == 0 || bytes.Compare(s.all[len(s.all)-1].stored, stored) < 0
 }
 
-// put stages a row, and gives the one that was staged for its key.
-func (s *stagedRows) put(stored []byte, r *command.KVRow) (was *command.KVRow) {
+// put stages a row in place of old, and gives the one that was staged for its key.
+func (s *stagedRows) put(stored []byte, old, r *command.KVRow) (was *command.KVRow) {
 	if staged := s.find(stored); staged != nil {
 		was, staged.row = staged.row, r
 		return was
@@ -56,6 +57,6 @@ func (s *stagedRows) put(stored []byte, r *command.KVRow) (was *command.KVRow) {
 	if s.places != nil {
 		s.places[string(stored)] = len(s.all)
 	}
-	s.all = append(s.all, stagedRow{stored, r})
+	s.all = append(s.all, stagedRow{stored, r, old})
 	return nil
 }

@@ -1,0 +1,164 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
+	"missingos/srv/dcpb"
+	"missingos/storage/command"
+)
+
+// KVIndex is the definition of an index.
+type KVIndex struct {
+	Name     string
+	Text     bool   // for search; otherwise of JSON values
+	Field    string // such as ".address.city"; empty in a text index of whole values
+	Unique   bool
+	Language string // of a text index's stemmer; empty: none
+}
+
+// KVIndexStat is how an index stands. The counts are estimates while a range moves.
+type KVIndexStat struct {
+	KVIndex
+	Building bool
+	Percent  int    // of the build; 100 only when it is done
+	Rows     uint64 // in the index
+	Skipped  uint64 // rows that are not JSON or have no value in the field
+}
+
+// CreateIndex defines an index in all groups of a table, which then build it in the background. It does nothing if the
+// index exists, and returns dc.Exists if that has another definition.
+func (k *KV) CreateIndex(ctx context.Context, t Descriptor, ix KVIndex) error {
+	if !utf8.ValidString(ix.Field) {
+		return dc.Errorf(dc.Invalid, "kv.ctl", t.Name, "the field %.80q is not UTF-8", ix.Field)
+	}
+	return k.changeIndexes(ctx, t, &command.KVSetTable{Table: t.ID, CreateIndex: &command.KVIndexSpec{
+		Name: sendable(ix.Name), Text: ix.Text, Field: ix.Field, Unique: ix.Unique, Language: sendable(ix.Language),
+	}})
+}
+
+// DropIndex removes an index; dc.NotFound if there is none.
+func (k *KV) DropIndex(ctx context.Context, t Descriptor, name string) error {
+	return k.changeIndexes(ctx, t, &command.KVSetTable{Table: t.ID, DropIndex: new(sendable(name))})
+}
+
+// sendable turns a name that protobuf would refuse into one that the service refuses, with a better message.
+func sendable(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
+
+func (k *KV) changeIndexes(ctx context.Context, t Descriptor, c *command.KVSetTable) error {
+	if err := k.c.cfg.Format012.Check(); err != nil { // a leader of 0.11 would ignore the fields
+		return err
+	}
+	return k.atHome(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return cc.Configure(ctx, &dcpb.KVConfigureRequest{Header: h, Settings: c})
+	})
+}
+
+// indexStats adds up, for each index that the home knows, what the groups with ranges have said.
+func indexStats(home *dcpb.KVStatReply, said map[dc.GroupID]*dcpb.KVStatReply) (all []KVIndexStat) {
+	for _, defined := range home.Indexes {
+		spec, total := defined.Spec, uint64(0)
+		st := KVIndexStat{Percent: 100, KVIndex: KVIndex{
+			Name: spec.Name, Text: spec.Text, Field: spec.Field, Unique: spec.Unique, Language: spec.Language,
+		}}
+		for _, r := range said {
+			if len(r.Ranges) == 0 {
+				continue
+			}
+			info := &dcpb.KVIndexInfo{Building: true} // of a group that has not been told yet
+			if i := slices.IndexFunc(r.Indexes, func(x *dcpb.KVIndexInfo) bool { return x.Spec.Id == spec.Id }); i >= 0 {
+				info = r.Indexes[i]
+			}
+			st.add(info, r.Rows)
+			total += r.Rows
+		}
+		if st.Building {
+			st.Percent = int(min(99, 100*(st.Rows+st.Skipped)/max(1, total)))
+		}
+		all = append(all, st)
+	}
+	return all
+}
+
+// add counts a group in. Its index also has the rows of ranges that arrive or have left, which it does not serve.
+func (st *KVIndexStat) add(info *dcpb.KVIndexInfo, servedRows uint64) {
+	rows := min(info.Rows, servedRows)
+	skipped := min(info.Skipped, rows)
+	st.Rows, st.Skipped = st.Rows+rows-skipped, st.Skipped+skipped
+	st.Building = st.Building || info.Building
+}
+
+// buildPoll is the longest pause between two tries to use an index that is being built.
+const buildPoll = 200 * time.Millisecond
+
+// whileBuilding repeats try while it returns dc.Busy, for less than dc.OpTimeout and until ctx's deadline is near.
+func whileBuilding(ctx context.Context, try func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	for pause := firstBackoff; ; pause = min(2*pause, buildPoll) {
+		err := try()
+		if end, _ := ctx.Deadline(); !errors.Is(err, dc.Busy) || time.Until(end) < 5*buildPoll {
+			return err
+		}
+		if err := sleep(ctx, pause); err != nil {
+			return err
+		}
+	}
+}
+
+// lookUp is Scan with an index.
+func (k *KV) lookUp(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
+	const op = "kv.scan"
+	if err := k.c.cfg.Format012.Check(); err != nil { // a leader of 0.11 would send all rows
+		return err
+	}
+	switch {
+	case s.Index == "":
+		return dc.Errorf(dc.Invalid, op, t.Name, "value needs index=NAME")
+	case s.Value != "" && s.From+s.To != "":
+		return dc.Errorf(dc.Invalid, op, t.Name, "use either value, or from and to")
+	case s.Value == "" && s.After != "" && s.AfterValue == "":
+		return dc.Errorf(dc.Invalid, op, t.Name, "a range of an index continues after a value and a key, not a key alone")
+	}
+	start, end, err := jsonfield.Bounds(s.From, s.To)
+	if err != nil {
+		return dc.Wrap(err, op, t.Name)
+	}
+	s.lookup = &dcpb.KVLookup{
+		Index: sendable(s.Index), Start: []byte(start), End: []byte(end),
+		AfterValue: []byte(s.AfterValue), AfterKey: []byte(s.After),
+	}
+	if s.From, s.To, s.After = "", "", ""; s.Value != "" {
+		for _, v := range jsonfield.Matches(s.Value) {
+			s.lookup.Equal = append(s.lookup.Equal, []byte(v))
+		}
+	}
+	var stopped error // fn's own dc.Busy must not repeat the scan
+	err = whileBuilding(ctx, func() error {
+		err := k.Scan(ctx, t, s, func(p KVPair) error {
+			stopped = fn(p)
+			return stopped
+		})
+		if stopped != nil {
+			return nil
+		}
+		return err
+	})
+	return cmp.Or(stopped, err)
+}
+
+// compare gives the order of two rows in a scan that is not reversed.
+func (s *KVScan) compare(a, b *dcpb.KVPair) int {
+	if s.Value == "" && !bytes.Equal(a.Indexed, b.Indexed) {
+		return bytes.Compare(a.Indexed, b.Indexed)
+	}
+	return dc.CompareKeys(a.Key, b.Key)
+}

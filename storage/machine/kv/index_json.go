@@ -1,0 +1,77 @@
+package kv
+
+import (
+	"iter"
+	"slices"
+
+	"missingos/srv/dc/jsonfield"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+// The entries of JSON indexes: one empty record for each value of each row.
+
+const indexPrefixBytes = tableBytes + 8
+
+// valuePrefix is the prefix of the entries of one value.
+func valuePrefix(table, index uint64, v jsonfield.Value) []byte {
+	return tuple.AppendString(indexPrefix(rowEntry, table, index), v)
+}
+
+func entryKey(table, index uint64, v jsonfield.Value, stored []byte) []byte {
+	return append(valuePrefix(table, index, v), stored[tableBytes:]...)
+}
+
+// takeEntry is entryKey's inverse.
+func takeEntry(k []byte) (_ jsonfield.Value, stored []byte) {
+	v, row, ok := tuple.TakeString(k[indexPrefixBytes:])
+	if !ok {
+		panic("kv: an index entry does not decode")
+	}
+	return jsonfield.Value(v), slices.Concat([]byte{rowRow}, k[1:tableBytes], row)
+}
+
+// entriesOf yields the stored keys of the rows that have a value, also of rows that the group does not serve.
+func entriesOf(r storage.Reader, table, index uint64, v jsonfield.Value) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for _, stored := range entriesIn(r, keysUnder(valuePrefix(table, index, v))) {
+			if !yield(stored) {
+				return
+			}
+		}
+	}
+}
+
+// indexValues returns the values that a row has in a JSON index, in order. The row may be nil.
+func (t *Table) indexValues(ix *command.KVIndex, row *command.KVRow) []jsonfield.Value {
+	if len(row.GetValue()) == 0 {
+		return nil
+	}
+	path, err := jsonfield.ParsePath(ix.Spec.Field)
+	if err != nil {
+		panic("kv: the field of an index does not parse: " + err.Error())
+	}
+	return path.Values(row.Value)
+}
+
+// updateEntries writes only the entries that differ between the old row and the new one.
+func (s *stage) updateEntries(ix *command.KVIndex, stored []byte, old, now *command.KVRow) {
+	before, after := s.indexValues(ix, old), s.indexValues(ix, now)
+	if old != nil && len(before) == 0 {
+		ix.Skipped--
+	}
+	if now != nil && len(after) == 0 {
+		ix.Skipped++
+	}
+	for _, v := range before {
+		if _, stays := slices.BinarySearch(after, v); !stays {
+			s.tx.Delete(entryKey(s.id, ix.Spec.Id, v, stored))
+		}
+	}
+	for _, v := range after {
+		if _, stays := slices.BinarySearch(before, v); !stays {
+			s.tx.Set(entryKey(s.id, ix.Spec.Id, v, stored), nil)
+		}
+	}
+}
