@@ -164,7 +164,7 @@ func TestLoadIsSharedOut(t *testing.T) {
 	}
 }
 
-func TestRowsThatTransactionsJoinAreNotParted(t *testing.T) {
+func TestALargeRangeSplitsBetweenRowsThatTransactionsJoin(t *testing.T) {
 	inWorld(t, 1, func(s spread) {
 		both := client.KVTxn{Then: []client.KVAction{{Key: rowName(100), Put: []byte("x")}, {Key: rowName(400), Put: []byte("y")}}}
 		_, err := s.Txn(s.ctx, s.table, both)
@@ -174,8 +174,8 @@ func TestRowsThatTransactionsJoinAreNotParted(t *testing.T) {
 		_, err = s.Txn(s.ctx, s.table, both)
 		s.must(err)
 		for _, g := range s.stat().Ranges {
-			if joined := g.Start <= rowName(100) && rowName(400) < g.End; g.Rows > 64 && (!joined || g.Rows > 301+64) {
-				s.Errorf("rows that nothing joins stay together: %+v", g)
+			if g.Rows > 64 {
+				s.Errorf("a range is too large: %+v", g)
 			}
 		}
 	})

@@ -3,6 +3,7 @@
 package kvtest
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
+	"missingos/storage/command"
 )
 
 // First is the id of the first group, the home of all tables; the others follow.
@@ -37,6 +39,8 @@ type World struct {
 	Latency time.Duration
 	// Abandon makes the next proposal fail as if its caller had given up. It is applied just before the one after it.
 	Abandon atomic.Bool
+	// Intercept, if set, is called before and after each proposal. Its error becomes that of the proposal.
+	Intercept atomic.Pointer[func(*command.KVCommand) error]
 
 	// Trash hears of the tables that go to the trash.
 	Trash metatest.Trash
@@ -150,10 +154,21 @@ func (s shaky) Propose(ctx context.Context, id dc.RequestID, body []byte) (resul
 			_, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body)
 			return nil
 		}
+		if err := s.w.intercept(body); err != nil {
+			return err
+		}
 		result, err = s.Replica.Propose(ctx, id, body)
-		return err
+		return cmp.Or(s.w.intercept(body), err)
 	})
 	return result, err
+}
+
+func (w *World) intercept(body []byte) error {
+	hook, c := w.Intercept.Load(), &command.KVCommand{}
+	if hook == nil {
+		return nil
+	}
+	return cmp.Or(command.Unmarshal(body, c), (*hook)(c))
 }
 
 // wire takes every request to the one service.
