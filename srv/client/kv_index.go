@@ -32,6 +32,9 @@ type KVIndexStat struct {
 	Percent  int    // of the build; 100 only when it is done
 	Rows     uint64 // in the index
 	Skipped  uint64 // rows that are not JSON or have no value in the field
+
+	Pending uint64        // changes that a text index does not have yet
+	Lag     time.Duration // the age of the oldest
 }
 
 // CreateIndex defines an index in all groups of a table, which then build it in the background. It does nothing if the
@@ -93,6 +96,7 @@ func (st *KVIndexStat) add(info *dcpb.KVIndexInfo, servedRows uint64) {
 	rows := min(info.Rows, servedRows)
 	skipped := min(info.Skipped, rows)
 	st.Rows, st.Skipped = st.Rows+rows-skipped, st.Skipped+skipped
+	st.Pending, st.Lag = st.Pending+info.Pending, max(st.Lag, time.Duration(info.LagMs)*time.Millisecond)
 	st.Building = st.Building || info.Building
 }
 

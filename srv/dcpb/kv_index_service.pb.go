@@ -31,6 +31,8 @@ type KVIndexInfo struct {
 	Building      bool                   `protobuf:"varint,2,opt,name=building,proto3" json:"building,omitempty"`
 	Rows          uint64                 `protobuf:"varint,3,opt,name=rows,proto3" json:"rows,omitempty"`
 	Skipped       uint64                 `protobuf:"varint,4,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	Pending       uint64                 `protobuf:"varint,115,opt,name=pending,proto3" json:"pending,omitempty"`          // changes that a text index does not have yet
+	LagMs         int64                  `protobuf:"varint,116,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"` // the age of the oldest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -89,6 +91,20 @@ func (x *KVIndexInfo) GetRows() uint64 {
 func (x *KVIndexInfo) GetSkipped() uint64 {
 	if x != nil {
 		return x.Skipped
+	}
+	return 0
+}
+
+func (x *KVIndexInfo) GetPending() uint64 {
+	if x != nil {
+		return x.Pending
+	}
+	return 0
+}
+
+func (x *KVIndexInfo) GetLagMs() int64 {
+	if x != nil {
+		return x.LagMs
 	}
 	return 0
 }
@@ -182,12 +198,14 @@ var File_kv_index_service_proto protoreflect.FileDescriptor
 
 const file_kv_index_service_proto_rawDesc = "" +
 	"\n" +
-	"\x16kv_index_service.proto\x12\x05dc.v1\x1a\x0ekv_index.proto\"\x87\x01\n" +
+	"\x16kv_index_service.proto\x12\x05dc.v1\x1a\x0ekv_index.proto\"\xb8\x01\n" +
 	"\vKVIndexInfo\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x1a\n" +
 	"\bbuilding\x18\x02 \x01(\bR\bbuilding\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\x04R\x04rows\x12\x18\n" +
-	"\askipped\x18\x04 \x01(\x04R\askipped\"\x9c\x01\n" +
+	"\askipped\x18\x04 \x01(\x04R\askipped\x12\x18\n" +
+	"\apending\x18s \x01(\x04R\apending\x12\x15\n" +
+	"\x06lag_ms\x18t \x01(\x03R\x05lagMs\"\x9c\x01\n" +
 	"\bKVLookup\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\tR\x05index\x12\x14\n" +
 	"\x05equal\x18\x02 \x03(\fR\x05equal\x12\x14\n" +

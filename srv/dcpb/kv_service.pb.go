@@ -2455,6 +2455,114 @@ func (x *KVScanRequest) GetTablePerm() *command.KVOwner {
 	return nil
 }
 
+type KVSearchRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,3,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	Spans         []*KVSpan              `protobuf:"bytes,4,rep,name=spans,proto3" json:"spans,omitempty"`
+	Index         string                 `protobuf:"bytes,5,opt,name=index,proto3" json:"index,omitempty"`
+	Query         []byte                 `protobuf:"bytes,6,opt,name=query,proto3" json:"query,omitempty"`
+	Limit         uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`       // 0: only the group's counts
+	Stats         *KVSearchStats         `protobuf:"bytes,8,opt,name=stats,proto3" json:"stats,omitempty"`        // of the whole table; absent: the group's own
+	Position      uint64                 `protobuf:"varint,9,opt,name=position,proto3" json:"position,omitempty"` // from the group's earlier reply to this search, or 0
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVSearchRequest) Reset() {
+	*x = KVSearchRequest{}
+	mi := &file_kv_service_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVSearchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVSearchRequest) ProtoMessage() {}
+
+func (x *KVSearchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVSearchRequest.ProtoReflect.Descriptor instead.
+func (*KVSearchRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *KVSearchRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVSearchRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVSearchRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
+func (x *KVSearchRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+func (x *KVSearchRequest) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *KVSearchRequest) GetQuery() []byte {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+func (x *KVSearchRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *KVSearchRequest) GetStats() *KVSearchStats {
+	if x != nil {
+		return x.Stats
+	}
+	return nil
+}
+
+func (x *KVSearchRequest) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
 type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	IndexId       uint64                 `protobuf:"varint,100,opt,name=index_id,json=indexId,proto3" json:"index_id,omitempty"` // in the first, of a look-up
@@ -2467,7 +2575,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2587,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2600,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{31}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVScanReply) GetIndexId() uint64 {
@@ -2534,7 +2642,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2654,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2667,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{32}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2599,7 +2707,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +2719,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +2732,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{33}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2694,7 +2802,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2814,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2827,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{34}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2755,7 +2863,7 @@ type KVStatRequest struct {
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2875,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +2888,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -2834,7 +2942,7 @@ type KVStatReply struct {
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +2954,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +2967,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -2986,7 +3094,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3106,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3119,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{37}
+	return file_kv_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -3102,7 +3210,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3114,7 +3222,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3127,7 +3235,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{38}
+	return file_kv_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -3162,7 +3270,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3282,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3295,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{39}
+	return file_kv_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -3215,7 +3323,7 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x16kv_index_service.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x16kv_index_service.proto\x1a\x0fkv_search.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3439,7 +3547,18 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06lookup\x18d \x01(\v2\x0f.dc.v1.KVLookupR\x06lookup\x12#\n" +
 	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
 	"\n" +
-	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"s\n" +
+	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xb4\x02\n" +
+	"\x0fKVSearchRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x125\n" +
+	"\n" +
+	"table_perm\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12#\n" +
+	"\x05spans\x18\x04 \x03(\v2\r.dc.v1.KVSpanR\x05spans\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\tR\x05index\x12\x14\n" +
+	"\x05query\x18\x06 \x01(\fR\x05query\x12\x14\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12*\n" +
+	"\x05stats\x18\b \x01(\v2\x14.dc.v1.KVSearchStatsR\x05stats\x12\x1a\n" +
+	"\bposition\x18\t \x01(\x04R\bposition\"s\n" +
 	"\vKVScanReply\x12\x19\n" +
 	"\bindex_id\x18d \x01(\x04R\aindexId\x12!\n" +
 	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
@@ -3511,7 +3630,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xca\v\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x82\f\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -3525,7 +3644,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06Commit\x12\x16.dc.v1.KVCommitRequest\x1a\x17.dc.command.v1.KVResult\x122\n" +
 	"\x04Load\x12\x14.dc.v1.KVLoadRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
 	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x120\n" +
-	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x124\n" +
+	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x126\n" +
+	"\x06Search\x12\x16.dc.v1.KVSearchRequest\x1a\x14.dc.v1.KVSearchReply\x124\n" +
 	"\x05Split\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x124\n" +
 	"\x05Merge\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x12>\n" +
 	"\n" +
@@ -3554,7 +3674,7 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kv_service_proto_goTypes = []any{
 	(*KVReplaceRequest)(nil),    // 0: dc.v1.KVReplaceRequest
 	(*KVSpan)(nil),              // 1: dc.v1.KVSpan
@@ -3587,155 +3707,164 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVPair)(nil),              // 28: dc.v1.KVPair
 	(*KVLoadRequest)(nil),       // 29: dc.v1.KVLoadRequest
 	(*KVScanRequest)(nil),       // 30: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),         // 31: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 32: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 33: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 34: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 35: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 36: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 37: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 38: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 39: dc.v1.KVDropRequest
-	(*Header)(nil),              // 40: dc.v1.Header
-	(*ReplacementEnd)(nil),      // 41: dc.v1.ReplacementEnd
-	(*command.KVOwner)(nil),     // 42: dc.command.v1.KVOwner
-	(*ShortLeaseRequest)(nil),   // 43: dc.v1.ShortLeaseRequest
-	(*command.KVPuts)(nil),      // 44: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 45: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 46: dc.command.v1.KVCommand
-	(*command.KVTxn)(nil),       // 47: dc.command.v1.KVTxn
-	(*command.KVPart)(nil),      // 48: dc.command.v1.KVPart
-	(*command.Refusal)(nil),     // 49: dc.command.v1.Refusal
-	(*KVLookup)(nil),            // 50: dc.v1.KVLookup
-	(*command.Safeguards)(nil),  // 51: dc.command.v1.Safeguards
-	(*KVIndexInfo)(nil),         // 52: dc.v1.KVIndexInfo
-	(*command.KVResult)(nil),    // 53: dc.command.v1.KVResult
+	(*KVSearchRequest)(nil),     // 31: dc.v1.KVSearchRequest
+	(*KVScanReply)(nil),         // 32: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 33: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 34: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 35: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 36: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 37: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 38: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 39: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 40: dc.v1.KVDropRequest
+	(*Header)(nil),              // 41: dc.v1.Header
+	(*ReplacementEnd)(nil),      // 42: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),     // 43: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),   // 44: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),      // 45: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 46: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 47: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),       // 48: dc.command.v1.KVTxn
+	(*command.KVPart)(nil),      // 49: dc.command.v1.KVPart
+	(*command.Refusal)(nil),     // 50: dc.command.v1.Refusal
+	(*KVLookup)(nil),            // 51: dc.v1.KVLookup
+	(*KVSearchStats)(nil),       // 52: dc.v1.KVSearchStats
+	(*command.Safeguards)(nil),  // 53: dc.command.v1.Safeguards
+	(*KVIndexInfo)(nil),         // 54: dc.v1.KVIndexInfo
+	(*command.KVResult)(nil),    // 55: dc.command.v1.KVResult
+	(*KVSearchReply)(nil),       // 56: dc.v1.KVSearchReply
 }
 var file_kv_service_proto_depIdxs = []int32{
-	40, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	41, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
-	40, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	42, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	41, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	41, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	42, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	41, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	43, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	44, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	42, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
 	12, // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	40, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	44, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	40, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	45, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	40, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	41, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	45, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	41, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	46, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	41, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
 	1,  // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	40, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	40, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	46, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	40, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	42, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	41, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	41, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	41, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	47, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	41, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	43, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	44, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	42, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
 	10, // 20: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	42, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	40, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	43, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	41, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
 	1,  // 23: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	42, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
 	10, // 25: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	40, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	41, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
 	10, // 27: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	40, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	40, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	40, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	40, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	40, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	40, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	41, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	41, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	41, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	41, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	41, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	41, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
 	22, // 34: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
 	23, // 35: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
 	23, // 36: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	42, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	47, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	42, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 41: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
-	48, // 42: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
-	49, // 43: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
+	43, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	41, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	48, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	43, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	41, // 41: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
+	49, // 42: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
+	50, // 43: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
 	28, // 44: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	40, // 45: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	41, // 45: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
 	28, // 46: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	42, // 47: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 48: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	50, // 49: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
+	43, // 47: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	41, // 48: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	51, // 49: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
 	1,  // 50: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	42, // 51: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	28, // 52: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	40, // 53: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	40, // 54: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 55: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	42, // 56: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	28, // 57: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	40, // 58: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	37, // 59: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	45, // 60: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	51, // 61: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	52, // 62: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
-	40, // 63: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	40, // 64: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 65: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 66: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 67: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 68: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 69: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 70: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 71: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 72: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 73: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	26, // 74: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
-	29, // 75: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	30, // 76: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	35, // 77: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	38, // 78: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	38, // 79: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	32, // 80: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	33, // 81: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	39, // 82: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 83: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 84: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 85: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 86: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 87: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 88: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 89: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 90: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 91: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 92: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 93: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 94: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 95: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 96: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 97: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 98: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	27, // 99: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	53, // 100: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	53, // 101: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
-	16, // 102: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	31, // 103: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	36, // 104: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 105: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 106: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 107: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	34, // 108: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 109: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 110: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 111: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	53, // 112: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 113: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 114: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 115: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 116: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	53, // 117: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 118: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	92, // [92:119] is the sub-list for method output_type
-	65, // [65:92] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	43, // 51: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	41, // 52: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
+	43, // 53: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	1,  // 54: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
+	52, // 55: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
+	28, // 56: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	41, // 57: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	41, // 58: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 59: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	43, // 60: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	28, // 61: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	41, // 62: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	38, // 63: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	46, // 64: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	53, // 65: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	54, // 66: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
+	41, // 67: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	41, // 68: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 69: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 70: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 71: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 72: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 73: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 74: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 75: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 76: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 77: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	26, // 78: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	29, // 79: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	30, // 80: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	36, // 81: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	31, // 82: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
+	39, // 83: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	39, // 84: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	33, // 85: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	34, // 86: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	40, // 87: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 88: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 89: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 90: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 91: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 92: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 93: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 94: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 95: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 96: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 97: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 98: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 99: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 100: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 101: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 102: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 103: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	27, // 104: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	55, // 105: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	55, // 106: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	16, // 107: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	32, // 108: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	37, // 109: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	56, // 110: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
+	16, // 111: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 112: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 113: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	35, // 114: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 115: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 116: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 117: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	55, // 118: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 119: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 120: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 121: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 122: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	55, // 123: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 124: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	97, // [97:125] is the sub-list for method output_type
+	69, // [69:97] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3744,6 +3873,7 @@ func file_kv_service_proto_init() {
 		return
 	}
 	file_kv_index_service_proto_init()
+	file_kv_search_proto_init()
 	file_rpc_proto_init()
 	file_value_proto_init()
 	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
@@ -3755,14 +3885,14 @@ func file_kv_service_proto_init() {
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[36].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -35,6 +35,7 @@ const (
 	KV_Load_FullMethodName       = "/dc.v1.KV/Load"
 	KV_Scan_FullMethodName       = "/dc.v1.KV/Scan"
 	KV_Stat_FullMethodName       = "/dc.v1.KV/Stat"
+	KV_Search_FullMethodName     = "/dc.v1.KV/Search"
 	KV_Split_FullMethodName      = "/dc.v1.KV/Split"
 	KV_Merge_FullMethodName      = "/dc.v1.KV/Merge"
 	KV_SetHistory_FullMethodName = "/dc.v1.KV/SetHistory"
@@ -71,6 +72,8 @@ type KVClient interface {
 	// Scan streams rows as of one moment.
 	Scan(ctx context.Context, in *KVScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVScanReply], error)
 	Stat(ctx context.Context, in *KVStatRequest, opts ...grpc.CallOption) (*KVStatReply, error)
+	// Search queries a text index. Format 0.12.
+	Search(ctx context.Context, in *KVSearchRequest, opts ...grpc.CallOption) (*KVSearchReply, error)
 	// Split divides the range that a row is in, or would be.
 	Split(ctx context.Context, in *KVSplitRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Merge joins the range that begins at a key to the one before.
@@ -245,6 +248,16 @@ func (c *kVClient) Stat(ctx context.Context, in *KVStatRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *kVClient) Search(ctx context.Context, in *KVSearchRequest, opts ...grpc.CallOption) (*KVSearchReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVSearchReply)
+	err := c.cc.Invoke(ctx, KV_Search_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVClient) Split(ctx context.Context, in *KVSplitRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(KVChangeReply)
@@ -405,6 +418,8 @@ type KVServer interface {
 	// Scan streams rows as of one moment.
 	Scan(*KVScanRequest, grpc.ServerStreamingServer[KVScanReply]) error
 	Stat(context.Context, *KVStatRequest) (*KVStatReply, error)
+	// Search queries a text index. Format 0.12.
+	Search(context.Context, *KVSearchRequest) (*KVSearchReply, error)
 	// Split divides the range that a row is in, or would be.
 	Split(context.Context, *KVSplitRequest) (*KVChangeReply, error)
 	// Merge joins the range that begins at a key to the one before.
@@ -478,6 +493,9 @@ func (UnimplementedKVServer) Scan(*KVScanRequest, grpc.ServerStreamingServer[KVS
 }
 func (UnimplementedKVServer) Stat(context.Context, *KVStatRequest) (*KVStatReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
+}
+func (UnimplementedKVServer) Search(context.Context, *KVSearchRequest) (*KVSearchReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Search not implemented")
 }
 func (UnimplementedKVServer) Split(context.Context, *KVSplitRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Split not implemented")
@@ -765,6 +783,24 @@ func _KV_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface{}
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KVServer).Stat(ctx, req.(*KVStatRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Search_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVSearchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Search(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Search_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Search(ctx, req.(*KVSearchRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1075,6 +1111,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Stat",
 			Handler:    _KV_Stat_Handler,
+		},
+		{
+			MethodName: "Search",
+			Handler:    _KV_Search_Handler,
 		},
 		{
 			MethodName: "Split",

@@ -31,6 +31,9 @@ func (s *Service) Guard() guard.Table {
 		dcpb.KV_Changes_FullMethodName: belowPrefix[*dcpb.KVChangesRequest](s),
 		dcpb.KV_Stat_FullMethodName:    {Class: guard.User}, // whoever may use any key needs the ranges
 		dcpb.KV_Advance_FullMethodName: {Class: guard.User, Check: guard.For(s.checkAdvance)},
+		dcpb.KV_Search_FullMethodName: inTable(s, func(t *tablePolicy, _ *dcpb.KVSearchRequest) error {
+			return t.below(dc.VerbRead, nil)
+		}),
 
 		dcpb.KV_Put_FullMethodName:     atKey[*dcpb.KVPutRequest](s, dc.VerbWrite),
 		dcpb.KV_Replace_FullMethodName: atKey[*dcpb.KVReplaceRequest](s, dc.VerbWrite),

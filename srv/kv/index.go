@@ -10,6 +10,7 @@ import (
 	"missingos/srv/replica"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
+	"missingos/storage/text"
 )
 
 // changeIndexes creates or drops an index, and returns when all groups of the table know.
@@ -21,6 +22,9 @@ func (s *Service) changeIndexes(
 	}
 	c := &command.KVSetTable{Table: asked.Table}
 	if spec := asked.CreateIndex; spec != nil { // only these fields are the caller's to set
+		if _, err := text.NewAnalyzer(spec.Language); err != nil {
+			return nil, err
+		}
 		c.CreateIndex = &command.KVIndexSpec{
 			Name: spec.Name, Text: spec.Text, Field: spec.Field, Unique: spec.Unique, Language: spec.Language,
 		}
@@ -44,11 +48,14 @@ func (t *term) stepIndexes(ctx context.Context, table uint64) (int64, error) {
 	return t.in(sweepPause), err
 }
 
-func indexInfos(t *command.KVTable) (infos []*dcpb.KVIndexInfo) {
-	for _, ix := range t.Indexes {
+func indexInfos(t *kv.Table, nowMs int64) (infos []*dcpb.KVIndexInfo) {
+	for _, ix := range t.Record.Indexes {
 		infos = append(infos, &dcpb.KVIndexInfo{
 			Spec: ix.Spec, Building: kv.Building(ix), Rows: uint64(ix.Rows), Skipped: uint64(ix.Skipped),
 		})
+		if ix.Spec.Text {
+			describeText(infos[len(infos)-1], t.Text(ix), nowMs)
+		}
 	}
 	return infos
 }

@@ -58,6 +58,9 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	case c.GetPrepare() != nil, c.GetFinish() != nil, c.GetResolve() != nil:
 		return s.carryCommit(ctx, r.Header, c)
 	case c.GetMoveStep().GetMove() != nil && c.GetMoveStep().Step >= command.KVMoveStep_ARRIVE && c.GetMoveStep().Step <= command.KVMoveStep_DISCARD:
+		if c.GetMoveStep().First {
+			s.paceBulk(ctx, r.Header, c.GetMoveStep().Move.Table)
+		}
 		return s.propose(ctx, rep, id, c.GetMoveStep())
 	}
 	return nil, dc.Errorf(dc.Invalid, op, "", "groups do not send each other such commands")

@@ -109,8 +109,9 @@ func (s *Service) Advance(ctx context.Context, r *dcpb.KVAdvanceRequest) (*dcpb.
 func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStatReply, error) {
 	reply, g := &dcpb.KVStatReply{}, dc.GroupID(r.Header.GetGroup())
 	var last window
+	var nowMs int64
 	if t := s.leaders.Of(g); t != nil {
-		last = t.traffic.of(r.Table).last
+		last, nowMs = t.traffic.of(r.Table).last, t.r.Clock()
 		if r.DirLease && s.cfg.Format012.Check() == nil { // a leader of 0.11 would not wait
 			reply.DirLeaseNs = int64(t.dirs.Grant(shortlease.Key{Table: r.Table}))
 		}
@@ -122,7 +123,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 		t, rev := kv.Totals(rd, r.Table)
 		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs
 		reply.Hashed, reply.Members, reply.Ranges = t.Hashed, t.Members, rangeInfos(g, open, last)
-		reply.Safeguards, reply.Indexes = t.Safeguards, indexInfos(t)
+		reply.Safeguards, reply.Indexes = t.Safeguards, indexInfos(open, nowMs)
 		if s.cfg.History() == nil {
 			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
 		}

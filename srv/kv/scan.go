@@ -133,7 +133,7 @@ func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply 
 	return reply, more, err
 }
 
-// newsOf is closed at the next change of a table.
+// newsOf is closed at the next change of a table, and when one of its text indexes advances.
 func (s *Service) newsOf(table uint64) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,6 +150,8 @@ func (s *Service) wakeWatchers(events []any) {
 		var table uint64
 		switch e := e.(type) {
 		case kv.Changed:
+			table = e.Table
+		case kv.TextIndexed:
 			table = e.Table
 		case kv.Dropped:
 			table = e.Table

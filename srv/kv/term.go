@@ -41,6 +41,7 @@ type term struct {
 	leases                       rowLeases
 	reports                      *chore // of tables in the trash
 	indexing                     *chore // builds and removes indexes
+	texts                        *chore // updates text indexes
 	quotas                       sharedquota.Meter
 	mover                        mover
 	traffic                      traffic
@@ -137,6 +138,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
 	t.reports = newChore("report a table in the trash", t.report)
 	t.indexing = newChore("build and remove indexes", t.stepIndexes)
+	t.texts = newChore("update text indexes", t.indexText)
 	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
 	for _, c := range []*chore{census, t.orphans, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
@@ -144,7 +146,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets, t.indexing) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.indexing, t.texts) {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	all.Go(func() { t.runOutbox(ctx) })
@@ -173,6 +175,9 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 			t.reports.add(ev.Table, 0)
 		case kv.Indexing:
 			t.indexing.add(ev.Table, 0)
+			t.texts.add(ev.Table, 0)
+		case kv.TextQueued:
+			t.texts.add(ev.Table, ev.AtMs+indexDelay.Milliseconds())
 		case kv.Abandoned:
 			t.purges.add(ev.Table, 0)
 		case kv.Untold:
@@ -203,6 +208,9 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 		for id, table := range kv.Tables(rd, 0) {
 			if table.Told < table.Edition && table.Home == 0 {
 				t.tells.add(id, 0)
+			}
+			if len(table.Indexes) > 0 {
+				t.texts.add(id, 0)
 			}
 			if kv.NeedsIndexStep(table) {
 				t.indexing.add(id, 0)

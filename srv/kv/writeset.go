@@ -63,6 +63,7 @@ func changedBy(op proto.Message) (w writeSet) {
 		}
 	case *command.KVMkdir, *command.KVSettle, *command.KVSweep, *command.KVPurge, *command.KVSetTable, *command.KVSplit,
 		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders, *command.KVIndexStep:
+	case *command.KVTextUpdate:
 	default:
 		w.keys = []shortlease.Key{{}}
 	}

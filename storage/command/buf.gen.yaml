@@ -8,6 +8,7 @@ inputs:
       - storage/command/data_catalog.proto
       - storage/command/kv.proto
       - storage/command/kv_index.proto
+      - storage/command/kv_text.proto
       - storage/command/lock.proto
   - directory: consensus/transport
     paths: [consensus/transport/raft.proto]

@@ -241,6 +241,7 @@ type KVCommand struct {
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
 	//	*KVCommand_IndexStep
+	//	*KVCommand_TextUpdate
 	//	*KVCommand_Txns
 	//	*KVCommand_Prepare
 	//	*KVCommand_Decide
@@ -516,6 +517,15 @@ func (x *KVCommand) GetIndexStep() *KVIndexStep {
 	return nil
 }
 
+func (x *KVCommand) GetTextUpdate() *KVTextUpdate {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_TextUpdate); ok {
+			return x.TextUpdate
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetTxns() *KVTxns {
 	if x != nil {
 		if x, ok := x.Op.(*KVCommand_Txns); ok {
@@ -701,6 +711,10 @@ type KVCommand_IndexStep struct {
 	IndexStep *KVIndexStep `protobuf:"bytes,100,opt,name=index_step,json=indexStep,proto3,oneof"` // format 0.12
 }
 
+type KVCommand_TextUpdate struct {
+	TextUpdate *KVTextUpdate `protobuf:"bytes,115,opt,name=text_update,json=textUpdate,proto3,oneof"` // format 0.12
+}
+
 type KVCommand_Txns struct {
 	Txns *KVTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
@@ -776,6 +790,8 @@ func (*KVCommand_Land) isKVCommand_Op() {}
 func (*KVCommand_Settle) isKVCommand_Op() {}
 
 func (*KVCommand_IndexStep) isKVCommand_Op() {}
+
+func (*KVCommand_TextUpdate) isKVCommand_Op() {}
 
 func (*KVCommand_Txns) isKVCommand_Op() {}
 
@@ -4706,7 +4722,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\"\x90\r\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xd0\r\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -4734,7 +4750,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
 	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12;\n" +
 	"\n" +
-	"index_step\x18d \x01(\v2\x1a.dc.command.v1.KVIndexStepH\x00R\tindexStep\x12+\n" +
+	"index_step\x18d \x01(\v2\x1a.dc.command.v1.KVIndexStepH\x00R\tindexStep\x12>\n" +
+	"\vtext_update\x18s \x01(\v2\x1b.dc.command.v1.KVTextUpdateH\x00R\n" +
+	"textUpdate\x12+\n" +
 	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
 	"\aprepare\x18P \x01(\v2\x18.dc.command.v1.KVPrepareH\x00R\aprepare\x121\n" +
 	"\x06decide\x18Q \x01(\v2\x17.dc.command.v1.KVDecideH\x00R\x06decide\x121\n" +
@@ -5202,12 +5220,13 @@ var file_kv_proto_goTypes = []any{
 	(*KVRange)(nil),       // 51: dc.command.v1.KVRange
 	(*KVState)(nil),       // 52: dc.command.v1.KVState
 	(*KVIndexStep)(nil),   // 53: dc.command.v1.KVIndexStep
-	(*EndTrash)(nil),      // 54: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil), // 55: dc.command.v1.SetSafeguards
-	(*KVIndexSpec)(nil),   // 56: dc.command.v1.KVIndexSpec
-	(*Refusal)(nil),       // 57: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 58: dc.command.v1.Safeguards
-	(*KVIndex)(nil),       // 59: dc.command.v1.KVIndex
+	(*KVTextUpdate)(nil),  // 54: dc.command.v1.KVTextUpdate
+	(*EndTrash)(nil),      // 55: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil), // 56: dc.command.v1.SetSafeguards
+	(*KVIndexSpec)(nil),   // 57: dc.command.v1.KVIndexSpec
+	(*Refusal)(nil),       // 58: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 59: dc.command.v1.Safeguards
+	(*KVIndex)(nil),       // 60: dc.command.v1.KVIndex
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -5234,75 +5253,76 @@ var file_kv_proto_depIdxs = []int32{
 	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
 	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
 	53, // 23: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
-	17, // 24: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	41, // 25: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
-	44, // 26: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
-	46, // 27: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
-	47, // 28: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
-	26, // 29: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	54, // 30: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	4,  // 31: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 32: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 33: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 34: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 35: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	55, // 36: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	56, // 37: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
-	14, // 38: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 39: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 40: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 41: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 42: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	57, // 43: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 44: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 45: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 46: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 47: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 48: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 49: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 50: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	58, // 51: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	56, // 52: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
-	51, // 53: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 54: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 55: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 56: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 57: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 58: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 59: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 60: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	16, // 61: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 62: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 63: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	48, // 64: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	48, // 65: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	39, // 66: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	45, // 67: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	33, // 68: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	42, // 69: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	39, // 70: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	57, // 71: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	45, // 72: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	49, // 73: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 74: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	49, // 75: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 76: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 77: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 78: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	40, // 79: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	45, // 80: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	48, // 81: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 82: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	57, // 83: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	59, // 84: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	59, // 85: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	58, // 86: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	2,  // 87: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	54, // 24: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
+	17, // 25: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	41, // 26: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	44, // 27: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	46, // 28: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	47, // 29: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	26, // 30: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	55, // 31: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	4,  // 32: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 33: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 34: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 35: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 36: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	56, // 37: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	57, // 38: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	14, // 39: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 40: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 41: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 42: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 43: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	58, // 44: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 45: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 46: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 47: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 48: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 49: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 50: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 51: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	59, // 52: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	57, // 53: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	51, // 54: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 55: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 56: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 57: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 58: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 59: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 60: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 61: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	16, // 62: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 63: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 64: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	48, // 65: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	48, // 66: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	39, // 67: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	45, // 68: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	33, // 69: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	42, // 70: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	39, // 71: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	58, // 72: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	45, // 73: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	49, // 74: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 75: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	49, // 76: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 77: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 78: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 79: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	40, // 80: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	45, // 81: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	48, // 82: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 83: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	58, // 84: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	60, // 85: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	60, // 86: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	59, // 87: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	2,  // 88: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	89, // [89:89] is the sub-list for method output_type
+	89, // [89:89] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -5312,6 +5332,7 @@ func file_kv_proto_init() {
 	}
 	file_common_proto_init()
 	file_kv_index_proto_init()
+	file_kv_text_proto_init()
 	file_kv_proto_msgTypes[0].OneofWrappers = []any{
 		(*KVCommand_Put)(nil),
 		(*KVCommand_Remove)(nil),
@@ -5337,6 +5358,7 @@ func file_kv_proto_init() {
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
 		(*KVCommand_IndexStep)(nil),
+		(*KVCommand_TextUpdate)(nil),
 		(*KVCommand_Txns)(nil),
 		(*KVCommand_Prepare)(nil),
 		(*KVCommand_Decide)(nil),

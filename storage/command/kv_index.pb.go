@@ -114,10 +114,11 @@ type KVIndex struct {
 	Spec  *KVIndexSpec           `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The rows whose stored keys are after cursor, up to and including last, are left to the build. Both are empty once
 	// it is done. In a dropped index, cursor is the last record that was removed.
-	Cursor        []byte `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	Last          []byte `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
-	Rows          int64  `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`       // that are not left to the build
-	Skipped       int64  `protobuf:"varint,5,opt,name=skipped,proto3" json:"skipped,omitempty"` // those of them that have no value for the index
+	Cursor        []byte       `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Last          []byte       `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
+	Rows          int64        `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`       // that are not left to the build
+	Skipped       int64        `protobuf:"varint,5,opt,name=skipped,proto3" json:"skipped,omitempty"` // those of them that have no value for the index
+	Queue         *KVTextQueue `protobuf:"bytes,115,opt,name=queue,proto3" json:"queue,omitempty"`    // of a text index
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -187,6 +188,13 @@ func (x *KVIndex) GetSkipped() int64 {
 	return 0
 }
 
+func (x *KVIndex) GetQueue() *KVTextQueue {
+	if x != nil {
+		return x.Queue
+	}
+	return nil
+}
+
 // KVIndexStep builds a part of one of a table's indexes, or removes a part of a dropped one.
 type KVIndexStep struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -236,20 +244,21 @@ var File_kv_index_proto protoreflect.FileDescriptor
 
 const file_kv_index_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_index.proto\x12\rdc.command.v1\"\x8f\x01\n" +
+	"\x0ekv_index.proto\x12\rdc.command.v1\x1a\rkv_text.proto\"\x8f\x01\n" +
 	"\vKVIndexSpec\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\bR\x04text\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06unique\x18\x05 \x01(\bR\x06unique\x12\x1a\n" +
-	"\blanguage\x18\x06 \x01(\tR\blanguage\"\x93\x01\n" +
+	"\blanguage\x18\x06 \x01(\tR\blanguage\"\xc5\x01\n" +
 	"\aKVIndex\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\fR\x04last\x12\x12\n" +
 	"\x04rows\x18\x04 \x01(\x03R\x04rows\x12\x18\n" +
-	"\askipped\x18\x05 \x01(\x03R\askipped\"#\n" +
+	"\askipped\x18\x05 \x01(\x03R\askipped\x120\n" +
+	"\x05queue\x18s \x01(\v2\x1a.dc.command.v1.KVTextQueueR\x05queue\"#\n" +
 	"\vKVIndexStep\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05tableB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
@@ -270,14 +279,16 @@ var file_kv_index_proto_goTypes = []any{
 	(*KVIndexSpec)(nil), // 0: dc.command.v1.KVIndexSpec
 	(*KVIndex)(nil),     // 1: dc.command.v1.KVIndex
 	(*KVIndexStep)(nil), // 2: dc.command.v1.KVIndexStep
+	(*KVTextQueue)(nil), // 3: dc.command.v1.KVTextQueue
 }
 var file_kv_index_proto_depIdxs = []int32{
 	0, // 0: dc.command.v1.KVIndex.spec:type_name -> dc.command.v1.KVIndexSpec
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	3, // 1: dc.command.v1.KVIndex.queue:type_name -> dc.command.v1.KVTextQueue
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_kv_index_proto_init() }
@@ -285,6 +296,7 @@ func file_kv_index_proto_init() {
 	if File_kv_index_proto != nil {
 		return
 	}
+	file_kv_text_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

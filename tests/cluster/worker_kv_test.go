@@ -16,11 +16,12 @@ func init() {
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
 		"Txns", "Commit",
-		"SetHistory", "SetTable", "Configure", "Drop")
+		"SetHistory", "SetTable", "Configure", "Drop", "Search")
 	rows[dcpb.KVLeases_Connect_FullMethodName], rows[dcpb.KVLeases_Get_FullMethodName] = asNode, asUser
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTables(t, w)
 		f.reads(t)
+		f.searches(t)
 		f.changes(t)
 		f.batches(t)
 		f.wholeTables(t)
@@ -255,6 +256,7 @@ func (f *workerTables) policy(t *testing.T) {
 		{"over a denied directory", alice, scan, &dcpb.KVScanRequest{Table: own.ID}, refused},
 		{"a part of its name", alice, scan, &dcpb.KVScanRequest{Table: own.ID, Prefix: []byte("pa")}, refused},
 		{"beside it", alice, scan, &dcpb.KVScanRequest{Table: own.ID, Prefix: []byte("free/")}, succeeds},
+		{"over a denied directory", alice, dcpb.KV_Search_FullMethodName, kvSearch(own, "alice"), refused},
 		{"denied", alice, dcpb.KV_Changes_FullMethodName, &dcpb.KVChangesRequest{Table: own.ID}, refused},
 		{"denied", alice, dcpb.KV_Put_FullMethodName, kvPut(own, "pay/y"), refused},
 		{"denied", alice, dcpb.KV_Txn_FullMethodName, kvTxnPut(own, "pay/y"), refused},

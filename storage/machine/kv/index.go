@@ -24,7 +24,7 @@ const (
 )
 
 // indexKinds are the kinds of records whose keys start with an indexPrefix. They are removed with their index.
-var indexKinds = []byte{rowEntry}
+var indexKinds = []byte{rowEntry, rowTextQueue, rowText}
 
 func indexPrefix(kind byte, table, index uint64) []byte {
 	return tuple.AppendUint(tuple.AppendUint(append(make([]byte, 0, 64), kind), table), index)
@@ -268,6 +268,7 @@ func (s *stage) indexRow(ix *command.KVIndex, stored []byte, old, now *command.K
 		ix.Rows--
 	}
 	if ix.Spec.Text {
+		s.queueText(ix, stored)
 		return
 	}
 	s.updateEntries(ix, stored, old, now)

@@ -24,6 +24,8 @@ import (
 //	c<table><revision><segment>...     the mark of that change: its time and kind
 //	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions; under revision 0 the list of those kept
 //	y<table><index><value><segment>... an entry of a JSON index (empty)
+//	d<table><index><position>          KVTextKeys, in the queue of a text index
+//	f<table><index>...                 a record of a text index, as storage/text writes it
 //	o                      KVMove, of the range that is leaving
 //	m<group>               the last move from that group that was concluded here
 //	n<id>                  KVLend, an intent
@@ -42,6 +44,8 @@ const (
 	rowUndo      = 'h'
 	rowMark      = 'c'
 	rowBounds    = 'b'
+	rowTextQueue = 'd'
+	rowText      = 'f'
 	rowVersion   = 'v'
 	rowEntry     = 'y'
 	rowConcluded = 'm'

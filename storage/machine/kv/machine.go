@@ -130,6 +130,8 @@ func (a applier) apply012(c *command.KVCommand) (*command.KVResult, error) {
 		return a.finishAll(op.Finish.Outcomes), nil
 	case *command.KVCommand_Resolve:
 		return a.resolve(op.Resolve), nil
+	case *command.KVCommand_TextUpdate:
+		return a.amending("kv.index", op.TextUpdate.Table, func(s *stage) error { return s.updateText(op.TextUpdate) })
 	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }

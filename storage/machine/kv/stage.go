@@ -38,6 +38,8 @@ type stage struct {
 	scratch   []byte
 	keys      []byte          // room for stored keys
 	spare     []command.KVRow // and for rows
+
+	textKeys map[uint64][][]byte // for the queues of text indexes, by index
 }
 
 // stage opens a table; dc.NotFound if it was dropped.
@@ -151,6 +153,7 @@ func (s *stage) flush() {
 		return
 	}
 	s.flushExpiries()
+	s.flushTextQueues()
 	for _, start := range slices.Sorted(maps.Keys(s.ranges)) {
 		if g := s.ranges[start]; g.changed {
 			s.tx.Set(rangeKey(s.id, g.Start), encode(g.KVRange))
