@@ -104,7 +104,7 @@ func (l *loader) parse(record []byte) (client.KVPair, error) {
 }
 
 // ofARow are the kinds of error for which one row can be to blame.
-var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir, dc.Denied}
+var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir, dc.Denied, dc.Exists}
 
 // commit loads rows in order. A command that is refused has changed nothing, so halving what is left finds the lines at fault.
 func (l *loader) commit(ctx context.Context, rows []client.KVPair, lines []int) error {

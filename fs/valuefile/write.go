@@ -103,7 +103,7 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 		c = Change{How: client.KVReplace, Data: c.Apply(nil)}
 	}
 	if err := h.commit(ctx, c); err != nil {
-		if dc.KindOf(err) == dc.OverQuota {
+		if kind := dc.KindOf(err); kind == dc.OverQuota || kind == dc.Exists { // by a quota or a unique index
 			h.undo(ctx, err)
 		}
 		return err

@@ -29,6 +29,7 @@ type KVIndex struct {
 type KVIndexStat struct {
 	KVIndex
 	Building bool
+	Failure  string // why a unique index does not hold
 	Percent  int    // of the build; 100 only when it is done
 	Rows     uint64 // in the index
 	Skipped  uint64 // rows that are not JSON or have no value in the field
@@ -38,14 +39,19 @@ type KVIndexStat struct {
 }
 
 // CreateIndex defines an index in all groups of a table, which then build it in the background. It does nothing if the
-// index exists, and returns dc.Exists if that has another definition.
+// index exists, and returns dc.Exists if that has another definition. It waits a few seconds for a unique index, and
+// returns dc.Exists if that fails. An index that has failed is replaced.
 func (k *KV) CreateIndex(ctx context.Context, t Descriptor, ix KVIndex) error {
 	if !utf8.ValidString(ix.Field) {
 		return dc.Errorf(dc.Invalid, "kv.ctl", t.Name, "the field %.80q is not UTF-8", ix.Field)
 	}
-	return k.changeIndexes(ctx, t, &command.KVSetTable{Table: t.ID, CreateIndex: &command.KVIndexSpec{
+	err := k.changeIndexes(ctx, t, &command.KVSetTable{Table: t.ID, CreateIndex: &command.KVIndexSpec{
 		Name: sendable(ix.Name), Text: ix.Text, Field: ix.Field, Unique: ix.Unique, Language: sendable(ix.Language),
 	}})
+	if err != nil || !ix.Unique {
+		return err
+	}
+	return k.awaitUnique(ctx, t, ix)
 }
 
 // DropIndex removes an index; dc.NotFound if there is none.
@@ -82,6 +88,11 @@ func indexStats(home *dcpb.KVStatReply, said map[dc.GroupID]*dcpb.KVStatReply) (
 			}
 			st.add(info, r.Rows)
 			total += r.Rows
+		}
+		if spec.Failed {
+			st.Failure = uniqueFailure
+		} else if spec.Unique && !spec.Verified {
+			st.Building = true
 		}
 		if st.Building {
 			st.Percent = int(min(99, 100*(st.Rows+st.Skipped)/max(1, total)))

@@ -590,6 +590,118 @@ func (x *KVMoveRequest) GetTarget() uint64 {
 	return 0
 }
 
+type KVProbeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Spans         []*KVSpan              `protobuf:"bytes,3,rep,name=spans,proto3" json:"spans,omitempty"`   // that the group must serve
+	Values        [][]byte               `protobuf:"bytes,4,rep,name=values,proto3" json:"values,omitempty"` // see kv.UniqueCheck
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVProbeRequest) Reset() {
+	*x = KVProbeRequest{}
+	mi := &file_kv_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVProbeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVProbeRequest) ProtoMessage() {}
+
+func (x *KVProbeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVProbeRequest.ProtoReflect.Descriptor instead.
+func (*KVProbeRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *KVProbeRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVProbeRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVProbeRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+func (x *KVProbeRequest) GetValues() [][]byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+type KVProbeReply struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Holders       []*command.KVValueHolder `protobuf:"bytes,1,rep,name=holders,proto3" json:"holders,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVProbeReply) Reset() {
+	*x = KVProbeReply{}
+	mi := &file_kv_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVProbeReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVProbeReply) ProtoMessage() {}
+
+func (x *KVProbeReply) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVProbeReply.ProtoReflect.Descriptor instead.
+func (*KVProbeReply) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *KVProbeReply) GetHolders() []*command.KVValueHolder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
 type KVCarryRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -600,7 +712,7 @@ type KVCarryRequest struct {
 
 func (x *KVCarryRequest) Reset() {
 	*x = KVCarryRequest{}
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +724,7 @@ func (x *KVCarryRequest) String() string {
 func (*KVCarryRequest) ProtoMessage() {}
 
 func (x *KVCarryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +737,7 @@ func (x *KVCarryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCarryRequest.ProtoReflect.Descriptor instead.
 func (*KVCarryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{9}
+	return file_kv_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVCarryRequest) GetHeader() *Header {
@@ -661,7 +773,7 @@ type KVRowInfo struct {
 
 func (x *KVRowInfo) Reset() {
 	*x = KVRowInfo{}
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +785,7 @@ func (x *KVRowInfo) String() string {
 func (*KVRowInfo) ProtoMessage() {}
 
 func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +798,7 @@ func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRowInfo.ProtoReflect.Descriptor instead.
 func (*KVRowInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{10}
+	return file_kv_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KVRowInfo) GetKey() []byte {
@@ -777,7 +889,7 @@ type KVGetRequest struct {
 
 func (x *KVGetRequest) Reset() {
 	*x = KVGetRequest{}
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -789,7 +901,7 @@ func (x *KVGetRequest) String() string {
 func (*KVGetRequest) ProtoMessage() {}
 
 func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -802,7 +914,7 @@ func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetRequest.ProtoReflect.Descriptor instead.
 func (*KVGetRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{11}
+	return file_kv_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVGetRequest) GetHeader() *Header {
@@ -882,7 +994,7 @@ type KVGetReply struct {
 
 func (x *KVGetReply) Reset() {
 	*x = KVGetReply{}
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1006,7 @@ func (x *KVGetReply) String() string {
 func (*KVGetReply) ProtoMessage() {}
 
 func (x *KVGetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1019,7 @@ func (x *KVGetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetReply.ProtoReflect.Descriptor instead.
 func (*KVGetReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{12}
+	return file_kv_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVGetReply) GetRow() *KVRowInfo {
@@ -968,7 +1080,7 @@ type KVListRequest struct {
 
 func (x *KVListRequest) Reset() {
 	*x = KVListRequest{}
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -980,7 +1092,7 @@ func (x *KVListRequest) String() string {
 func (*KVListRequest) ProtoMessage() {}
 
 func (x *KVListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -993,7 +1105,7 @@ func (x *KVListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListRequest.ProtoReflect.Descriptor instead.
 func (*KVListRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{13}
+	return file_kv_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVListRequest) GetHeader() *Header {
@@ -1061,7 +1173,7 @@ type KVListReply struct {
 
 func (x *KVListReply) Reset() {
 	*x = KVListReply{}
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1185,7 @@ func (x *KVListReply) String() string {
 func (*KVListReply) ProtoMessage() {}
 
 func (x *KVListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1198,7 @@ func (x *KVListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListReply.ProtoReflect.Descriptor instead.
 func (*KVListReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{14}
+	return file_kv_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVListReply) GetRows() []*KVRowInfo {
@@ -1117,7 +1229,7 @@ type KVPutRequest struct {
 
 func (x *KVPutRequest) Reset() {
 	*x = KVPutRequest{}
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1241,7 @@ func (x *KVPutRequest) String() string {
 func (*KVPutRequest) ProtoMessage() {}
 
 func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1254,7 @@ func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPutRequest.ProtoReflect.Descriptor instead.
 func (*KVPutRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{15}
+	return file_kv_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVPutRequest) GetHeader() *Header {
@@ -1246,7 +1358,7 @@ type KVChangeReply struct {
 
 func (x *KVChangeReply) Reset() {
 	*x = KVChangeReply{}
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1370,7 @@ func (x *KVChangeReply) String() string {
 func (*KVChangeReply) ProtoMessage() {}
 
 func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1383,7 @@ func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangeReply.ProtoReflect.Descriptor instead.
 func (*KVChangeReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{16}
+	return file_kv_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVChangeReply) GetRevision() uint64 {
@@ -1301,7 +1413,7 @@ type KVRemoveRequest struct {
 
 func (x *KVRemoveRequest) Reset() {
 	*x = KVRemoveRequest{}
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1425,7 @@ func (x *KVRemoveRequest) String() string {
 func (*KVRemoveRequest) ProtoMessage() {}
 
 func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1438,7 @@ func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemoveRequest.ProtoReflect.Descriptor instead.
 func (*KVRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{17}
+	return file_kv_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVRemoveRequest) GetHeader() *Header {
@@ -1376,7 +1488,7 @@ type KVMkdirRequest struct {
 
 func (x *KVMkdirRequest) Reset() {
 	*x = KVMkdirRequest{}
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1500,7 @@ func (x *KVMkdirRequest) String() string {
 func (*KVMkdirRequest) ProtoMessage() {}
 
 func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1513,7 @@ func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdirRequest.ProtoReflect.Descriptor instead.
 func (*KVMkdirRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{18}
+	return file_kv_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVMkdirRequest) GetHeader() *Header {
@@ -1446,7 +1558,7 @@ type KVRenameRequest struct {
 
 func (x *KVRenameRequest) Reset() {
 	*x = KVRenameRequest{}
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1570,7 @@ func (x *KVRenameRequest) String() string {
 func (*KVRenameRequest) ProtoMessage() {}
 
 func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1583,7 @@ func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRenameRequest.ProtoReflect.Descriptor instead.
 func (*KVRenameRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{19}
+	return file_kv_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVRenameRequest) GetHeader() *Header {
@@ -1532,7 +1644,7 @@ type KVSetAttrRequest struct {
 
 func (x *KVSetAttrRequest) Reset() {
 	*x = KVSetAttrRequest{}
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1656,7 @@ func (x *KVSetAttrRequest) String() string {
 func (*KVSetAttrRequest) ProtoMessage() {}
 
 func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1669,7 @@ func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*KVSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{20}
+	return file_kv_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVSetAttrRequest) GetHeader() *Header {
@@ -1628,7 +1740,7 @@ type KVSetTableRequest struct {
 
 func (x *KVSetTableRequest) Reset() {
 	*x = KVSetTableRequest{}
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1752,7 @@ func (x *KVSetTableRequest) String() string {
 func (*KVSetTableRequest) ProtoMessage() {}
 
 func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1765,7 @@ func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTableRequest.ProtoReflect.Descriptor instead.
 func (*KVSetTableRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{21}
+	return file_kv_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVSetTableRequest) GetHeader() *Header {
@@ -1690,7 +1802,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1814,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1827,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{22}
+	return file_kv_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1769,7 +1881,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1893,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1906,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{23}
+	return file_kv_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1889,7 +2001,7 @@ type KVTxnRequest struct {
 
 func (x *KVTxnRequest) Reset() {
 	*x = KVTxnRequest{}
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +2013,7 @@ func (x *KVTxnRequest) String() string {
 func (*KVTxnRequest) ProtoMessage() {}
 
 func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2026,7 @@ func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnRequest.ProtoReflect.Descriptor instead.
 func (*KVTxnRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{24}
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVTxnRequest) GetHeader() *Header {
@@ -1972,7 +2084,7 @@ type KVTxnsRequest struct {
 
 func (x *KVTxnsRequest) Reset() {
 	*x = KVTxnsRequest{}
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2096,7 @@ func (x *KVTxnsRequest) String() string {
 func (*KVTxnsRequest) ProtoMessage() {}
 
 func (x *KVTxnsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,7 +2109,7 @@ func (x *KVTxnsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnsRequest.ProtoReflect.Descriptor instead.
 func (*KVTxnsRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{25}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVTxnsRequest) GetHeader() *Header {
@@ -2046,7 +2158,7 @@ type KVCommitRequest struct {
 
 func (x *KVCommitRequest) Reset() {
 	*x = KVCommitRequest{}
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2170,7 @@ func (x *KVCommitRequest) String() string {
 func (*KVCommitRequest) ProtoMessage() {}
 
 func (x *KVCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2183,7 @@ func (x *KVCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCommitRequest.ProtoReflect.Descriptor instead.
 func (*KVCommitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{26}
+	return file_kv_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVCommitRequest) GetHeader() *Header {
@@ -2106,7 +2218,7 @@ type KVTxnReply struct {
 
 func (x *KVTxnReply) Reset() {
 	*x = KVTxnReply{}
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2118,7 +2230,7 @@ func (x *KVTxnReply) String() string {
 func (*KVTxnReply) ProtoMessage() {}
 
 func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2131,7 +2243,7 @@ func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnReply.ProtoReflect.Descriptor instead.
 func (*KVTxnReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{27}
+	return file_kv_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVTxnReply) GetSucceeded() bool {
@@ -2168,7 +2280,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2292,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2305,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{28}
+	return file_kv_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -2244,7 +2356,7 @@ type KVLoadRequest struct {
 
 func (x *KVLoadRequest) Reset() {
 	*x = KVLoadRequest{}
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2368,7 @@ func (x *KVLoadRequest) String() string {
 func (*KVLoadRequest) ProtoMessage() {}
 
 func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2381,7 @@ func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoadRequest.ProtoReflect.Descriptor instead.
 func (*KVLoadRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{29}
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVLoadRequest) GetHeader() *Header {
@@ -2329,7 +2441,7 @@ type KVScanRequest struct {
 
 func (x *KVScanRequest) Reset() {
 	*x = KVScanRequest{}
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2453,7 @@ func (x *KVScanRequest) String() string {
 func (*KVScanRequest) ProtoMessage() {}
 
 func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2466,7 @@ func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanRequest.ProtoReflect.Descriptor instead.
 func (*KVScanRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{30}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVScanRequest) GetHeader() *Header {
@@ -2472,7 +2584,7 @@ type KVSearchRequest struct {
 
 func (x *KVSearchRequest) Reset() {
 	*x = KVSearchRequest{}
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +2596,7 @@ func (x *KVSearchRequest) String() string {
 func (*KVSearchRequest) ProtoMessage() {}
 
 func (x *KVSearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +2609,7 @@ func (x *KVSearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSearchRequest.ProtoReflect.Descriptor instead.
 func (*KVSearchRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{31}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVSearchRequest) GetHeader() *Header {
@@ -2575,7 +2687,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2699,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2712,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{32}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVScanReply) GetIndexId() uint64 {
@@ -2642,7 +2754,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2766,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2779,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{33}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2707,7 +2819,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2831,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2844,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{34}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2802,7 +2914,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +2926,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +2939,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2863,7 +2975,7 @@ type KVStatRequest struct {
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +2987,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +3000,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -2942,7 +3054,7 @@ type KVStatReply struct {
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3066,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3079,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{37}
+	return file_kv_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -3094,7 +3206,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3218,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3231,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{38}
+	return file_kv_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -3210,7 +3322,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3222,7 +3334,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3235,7 +3347,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{39}
+	return file_kv_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -3270,7 +3382,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[40]
+	mi := &file_kv_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3394,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[40]
+	mi := &file_kv_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3407,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{40}
+	return file_kv_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -3323,7 +3435,7 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x16kv_index_service.proto\x1a\x0fkv_search.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x0ekv_index.proto\x1a\x16kv_index_service.proto\x1a\x0fkv_search.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3364,7 +3476,14 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x14\n" +
 	"\x05route\x18\x03 \x01(\fR\x05route\x12\x16\n" +
-	"\x06target\x18\x04 \x01(\x04R\x06target\"k\n" +
+	"\x06target\x18\x04 \x01(\x04R\x06target\"\x8a\x01\n" +
+	"\x0eKVProbeRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12#\n" +
+	"\x05spans\x18\x03 \x03(\v2\r.dc.v1.KVSpanR\x05spans\x12\x16\n" +
+	"\x06values\x18\x04 \x03(\fR\x06values\"F\n" +
+	"\fKVProbeReply\x126\n" +
+	"\aholders\x18\x01 \x03(\v2\x1c.dc.command.v1.KVValueHolderR\aholders\"k\n" +
 	"\x0eKVCarryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x122\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\xeb\x01\n" +
@@ -3630,7 +3749,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x82\f\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xb7\f\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -3658,7 +3777,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\bVersions\x12\x13.dc.v1.KVGetRequest\x1a\x16.dc.v1.KVVersionsReply\x12<\n" +
 	"\tConfigure\x12\x19.dc.v1.KVConfigureRequest\x1a\x14.dc.v1.KVChangeReply\x128\n" +
 	"\aAdvance\x12\x17.dc.v1.KVAdvanceRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
-	"\x04Move\x12\x14.dc.v1.KVMoveRequest\x1a\x14.dc.v1.KVChangeReply\x127\n" +
+	"\x04Move\x12\x14.dc.v1.KVMoveRequest\x1a\x14.dc.v1.KVChangeReply\x123\n" +
+	"\x05Probe\x12\x15.dc.v1.KVProbeRequest\x1a\x13.dc.v1.KVProbeReply\x127\n" +
 	"\x05Carry\x12\x15.dc.v1.KVCarryRequest\x1a\x17.dc.command.v1.KVResult\x128\n" +
 	"\aReplace\x12\x17.dc.v1.KVReplaceRequest\x1a\x14.dc.v1.KVChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
@@ -3674,197 +3794,205 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_kv_service_proto_goTypes = []any{
-	(*KVReplaceRequest)(nil),    // 0: dc.v1.KVReplaceRequest
-	(*KVSpan)(nil),              // 1: dc.v1.KVSpan
-	(*KVGetsRequest)(nil),       // 2: dc.v1.KVGetsRequest
-	(*KVGetsReply)(nil),         // 3: dc.v1.KVGetsReply
-	(*KVPutsRequest)(nil),       // 4: dc.v1.KVPutsRequest
-	(*KVVersionsReply)(nil),     // 5: dc.v1.KVVersionsReply
-	(*KVConfigureRequest)(nil),  // 6: dc.v1.KVConfigureRequest
-	(*KVAdvanceRequest)(nil),    // 7: dc.v1.KVAdvanceRequest
-	(*KVMoveRequest)(nil),       // 8: dc.v1.KVMoveRequest
-	(*KVCarryRequest)(nil),      // 9: dc.v1.KVCarryRequest
-	(*KVRowInfo)(nil),           // 10: dc.v1.KVRowInfo
-	(*KVGetRequest)(nil),        // 11: dc.v1.KVGetRequest
-	(*KVGetReply)(nil),          // 12: dc.v1.KVGetReply
-	(*KVListRequest)(nil),       // 13: dc.v1.KVListRequest
-	(*KVListReply)(nil),         // 14: dc.v1.KVListReply
-	(*KVPutRequest)(nil),        // 15: dc.v1.KVPutRequest
-	(*KVChangeReply)(nil),       // 16: dc.v1.KVChangeReply
-	(*KVRemoveRequest)(nil),     // 17: dc.v1.KVRemoveRequest
-	(*KVMkdirRequest)(nil),      // 18: dc.v1.KVMkdirRequest
-	(*KVRenameRequest)(nil),     // 19: dc.v1.KVRenameRequest
-	(*KVSetAttrRequest)(nil),    // 20: dc.v1.KVSetAttrRequest
-	(*KVSetTableRequest)(nil),   // 21: dc.v1.KVSetTableRequest
-	(*KVCondition)(nil),         // 22: dc.v1.KVCondition
-	(*KVAction)(nil),            // 23: dc.v1.KVAction
-	(*KVTxnRequest)(nil),        // 24: dc.v1.KVTxnRequest
-	(*KVTxnsRequest)(nil),       // 25: dc.v1.KVTxnsRequest
-	(*KVCommitRequest)(nil),     // 26: dc.v1.KVCommitRequest
-	(*KVTxnReply)(nil),          // 27: dc.v1.KVTxnReply
-	(*KVPair)(nil),              // 28: dc.v1.KVPair
-	(*KVLoadRequest)(nil),       // 29: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),       // 30: dc.v1.KVScanRequest
-	(*KVSearchRequest)(nil),     // 31: dc.v1.KVSearchRequest
-	(*KVScanReply)(nil),         // 32: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 33: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 34: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 35: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 36: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 37: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 38: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 39: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 40: dc.v1.KVDropRequest
-	(*Header)(nil),              // 41: dc.v1.Header
-	(*ReplacementEnd)(nil),      // 42: dc.v1.ReplacementEnd
-	(*command.KVOwner)(nil),     // 43: dc.command.v1.KVOwner
-	(*ShortLeaseRequest)(nil),   // 44: dc.v1.ShortLeaseRequest
-	(*command.KVPuts)(nil),      // 45: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 46: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 47: dc.command.v1.KVCommand
-	(*command.KVTxn)(nil),       // 48: dc.command.v1.KVTxn
-	(*command.KVPart)(nil),      // 49: dc.command.v1.KVPart
-	(*command.Refusal)(nil),     // 50: dc.command.v1.Refusal
-	(*KVLookup)(nil),            // 51: dc.v1.KVLookup
-	(*KVSearchStats)(nil),       // 52: dc.v1.KVSearchStats
-	(*command.Safeguards)(nil),  // 53: dc.command.v1.Safeguards
-	(*KVIndexInfo)(nil),         // 54: dc.v1.KVIndexInfo
-	(*command.KVResult)(nil),    // 55: dc.command.v1.KVResult
-	(*KVSearchReply)(nil),       // 56: dc.v1.KVSearchReply
+	(*KVReplaceRequest)(nil),      // 0: dc.v1.KVReplaceRequest
+	(*KVSpan)(nil),                // 1: dc.v1.KVSpan
+	(*KVGetsRequest)(nil),         // 2: dc.v1.KVGetsRequest
+	(*KVGetsReply)(nil),           // 3: dc.v1.KVGetsReply
+	(*KVPutsRequest)(nil),         // 4: dc.v1.KVPutsRequest
+	(*KVVersionsReply)(nil),       // 5: dc.v1.KVVersionsReply
+	(*KVConfigureRequest)(nil),    // 6: dc.v1.KVConfigureRequest
+	(*KVAdvanceRequest)(nil),      // 7: dc.v1.KVAdvanceRequest
+	(*KVMoveRequest)(nil),         // 8: dc.v1.KVMoveRequest
+	(*KVProbeRequest)(nil),        // 9: dc.v1.KVProbeRequest
+	(*KVProbeReply)(nil),          // 10: dc.v1.KVProbeReply
+	(*KVCarryRequest)(nil),        // 11: dc.v1.KVCarryRequest
+	(*KVRowInfo)(nil),             // 12: dc.v1.KVRowInfo
+	(*KVGetRequest)(nil),          // 13: dc.v1.KVGetRequest
+	(*KVGetReply)(nil),            // 14: dc.v1.KVGetReply
+	(*KVListRequest)(nil),         // 15: dc.v1.KVListRequest
+	(*KVListReply)(nil),           // 16: dc.v1.KVListReply
+	(*KVPutRequest)(nil),          // 17: dc.v1.KVPutRequest
+	(*KVChangeReply)(nil),         // 18: dc.v1.KVChangeReply
+	(*KVRemoveRequest)(nil),       // 19: dc.v1.KVRemoveRequest
+	(*KVMkdirRequest)(nil),        // 20: dc.v1.KVMkdirRequest
+	(*KVRenameRequest)(nil),       // 21: dc.v1.KVRenameRequest
+	(*KVSetAttrRequest)(nil),      // 22: dc.v1.KVSetAttrRequest
+	(*KVSetTableRequest)(nil),     // 23: dc.v1.KVSetTableRequest
+	(*KVCondition)(nil),           // 24: dc.v1.KVCondition
+	(*KVAction)(nil),              // 25: dc.v1.KVAction
+	(*KVTxnRequest)(nil),          // 26: dc.v1.KVTxnRequest
+	(*KVTxnsRequest)(nil),         // 27: dc.v1.KVTxnsRequest
+	(*KVCommitRequest)(nil),       // 28: dc.v1.KVCommitRequest
+	(*KVTxnReply)(nil),            // 29: dc.v1.KVTxnReply
+	(*KVPair)(nil),                // 30: dc.v1.KVPair
+	(*KVLoadRequest)(nil),         // 31: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),         // 32: dc.v1.KVScanRequest
+	(*KVSearchRequest)(nil),       // 33: dc.v1.KVSearchRequest
+	(*KVScanReply)(nil),           // 34: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil),   // 35: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),      // 36: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),        // 37: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),         // 38: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),           // 39: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),           // 40: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),        // 41: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),         // 42: dc.v1.KVDropRequest
+	(*Header)(nil),                // 43: dc.v1.Header
+	(*ReplacementEnd)(nil),        // 44: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),       // 45: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),     // 46: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),        // 47: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),    // 48: dc.command.v1.KVSetTable
+	(*command.KVValueHolder)(nil), // 49: dc.command.v1.KVValueHolder
+	(*command.KVCommand)(nil),     // 50: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),         // 51: dc.command.v1.KVTxn
+	(*command.KVPart)(nil),        // 52: dc.command.v1.KVPart
+	(*command.Refusal)(nil),       // 53: dc.command.v1.Refusal
+	(*KVLookup)(nil),              // 54: dc.v1.KVLookup
+	(*KVSearchStats)(nil),         // 55: dc.v1.KVSearchStats
+	(*command.Safeguards)(nil),    // 56: dc.command.v1.Safeguards
+	(*KVIndexInfo)(nil),           // 57: dc.v1.KVIndexInfo
+	(*command.KVResult)(nil),      // 58: dc.command.v1.KVResult
+	(*KVSearchReply)(nil),         // 59: dc.v1.KVSearchReply
 }
 var file_kv_service_proto_depIdxs = []int32{
-	41, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	42, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
-	41, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	43, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	44, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	42, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
-	12, // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	41, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	45, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	41, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	46, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	41, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	1,  // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	41, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	41, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	47, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	41, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	43, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	44, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	42, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
-	10, // 20: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	43, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	41, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	1,  // 23: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	43, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	10, // 25: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	41, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	10, // 27: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	41, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	41, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	41, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	41, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	41, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	41, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	22, // 34: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	23, // 35: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	23, // 36: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	43, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	41, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	48, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	43, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	41, // 41: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
-	49, // 42: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
-	50, // 43: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
-	28, // 44: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	41, // 45: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	28, // 46: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	43, // 47: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	41, // 48: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	51, // 49: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
-	1,  // 50: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	43, // 51: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	41, // 52: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
-	43, // 53: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	1,  // 54: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
-	52, // 55: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
-	28, // 56: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	41, // 57: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	41, // 58: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 59: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	43, // 60: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	28, // 61: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	41, // 62: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	38, // 63: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	46, // 64: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	53, // 65: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	54, // 66: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
-	41, // 67: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	41, // 68: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 69: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 70: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 71: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 72: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 73: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 74: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 75: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 76: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 77: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	26, // 78: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
-	29, // 79: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	30, // 80: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	36, // 81: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	31, // 82: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
-	39, // 83: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	39, // 84: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	33, // 85: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	34, // 86: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	40, // 87: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 88: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 89: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 90: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 91: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 92: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 93: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 94: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 95: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 96: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 97: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 98: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 99: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 100: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 101: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 102: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 103: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	27, // 104: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	55, // 105: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	55, // 106: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
-	16, // 107: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	32, // 108: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	37, // 109: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	56, // 110: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
-	16, // 111: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 112: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 113: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	35, // 114: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 115: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 116: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 117: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	55, // 118: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 119: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 120: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 121: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 122: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	55, // 123: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 124: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	97, // [97:125] is the sub-list for method output_type
-	69, // [69:97] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	43,  // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	44,  // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	43,  // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	45,  // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	46,  // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	44,  // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	14,  // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	43,  // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	47,  // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	43,  // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	48,  // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	43,  // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,   // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	43,  // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	43,  // 14: dc.v1.KVProbeRequest.header:type_name -> dc.v1.Header
+	1,   // 15: dc.v1.KVProbeRequest.spans:type_name -> dc.v1.KVSpan
+	49,  // 16: dc.v1.KVProbeReply.holders:type_name -> dc.command.v1.KVValueHolder
+	43,  // 17: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	50,  // 18: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	43,  // 19: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	45,  // 20: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	46,  // 21: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	44,  // 22: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	12,  // 23: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	45,  // 24: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	43,  // 25: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,   // 26: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	45,  // 27: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	12,  // 28: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	43,  // 29: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	12,  // 30: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	43,  // 31: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	43,  // 32: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	43,  // 33: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	43,  // 34: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	43,  // 35: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	43,  // 36: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	24,  // 37: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	25,  // 38: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	25,  // 39: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	45,  // 40: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43,  // 41: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	51,  // 42: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	45,  // 43: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43,  // 44: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
+	52,  // 45: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
+	53,  // 46: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
+	30,  // 47: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	43,  // 48: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	30,  // 49: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	45,  // 50: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43,  // 51: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	54,  // 52: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
+	1,   // 53: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	45,  // 54: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	43,  // 55: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
+	45,  // 56: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	1,   // 57: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
+	55,  // 58: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
+	30,  // 59: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	43,  // 60: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	43,  // 61: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,   // 62: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	45,  // 63: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	30,  // 64: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	43,  // 65: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	40,  // 66: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	48,  // 67: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	56,  // 68: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	57,  // 69: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
+	43,  // 70: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	43,  // 71: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	13,  // 72: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	15,  // 73: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	17,  // 74: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	19,  // 75: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	20,  // 76: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	21,  // 77: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	22,  // 78: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	26,  // 79: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	27,  // 80: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28,  // 81: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	31,  // 82: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	32,  // 83: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	38,  // 84: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	33,  // 85: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
+	41,  // 86: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	41,  // 87: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	35,  // 88: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	36,  // 89: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	42,  // 90: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	23,  // 91: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,   // 92: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,   // 93: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	13,  // 94: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,   // 95: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,   // 96: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,   // 97: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,   // 98: dc.v1.KV.Probe:input_type -> dc.v1.KVProbeRequest
+	11,  // 99: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,   // 100: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	14,  // 101: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	16,  // 102: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	18,  // 103: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	18,  // 104: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	18,  // 105: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	18,  // 106: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	18,  // 107: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	29,  // 108: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	58,  // 109: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	58,  // 110: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	18,  // 111: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	34,  // 112: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	39,  // 113: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	59,  // 114: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
+	18,  // 115: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	18,  // 116: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	18,  // 117: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	37,  // 118: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	18,  // 119: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	18,  // 120: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,   // 121: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	58,  // 122: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,   // 123: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	18,  // 124: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	18,  // 125: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	18,  // 126: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	10,  // 127: dc.v1.KV.Probe:output_type -> dc.v1.KVProbeReply
+	58,  // 128: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	18,  // 129: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	101, // [101:130] is the sub-list for method output_type
+	72,  // [72:101] is the sub-list for method input_type
+	72,  // [72:72] is the sub-list for extension type_name
+	72,  // [72:72] is the sub-list for extension extendee
+	0,   // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3876,23 +4004,23 @@ func file_kv_service_proto_init() {
 	file_kv_search_proto_init()
 	file_rpc_proto_init()
 	file_value_proto_init()
-	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[21].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[23].OneofWrappers = []any{
+	file_kv_service_proto_msgTypes[23].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[24].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[25].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[37].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

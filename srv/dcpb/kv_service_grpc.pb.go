@@ -48,6 +48,7 @@ const (
 	KV_Configure_FullMethodName  = "/dc.v1.KV/Configure"
 	KV_Advance_FullMethodName    = "/dc.v1.KV/Advance"
 	KV_Move_FullMethodName       = "/dc.v1.KV/Move"
+	KV_Probe_FullMethodName      = "/dc.v1.KV/Probe"
 	KV_Carry_FullMethodName      = "/dc.v1.KV/Carry"
 	KV_Replace_FullMethodName    = "/dc.v1.KV/Replace"
 )
@@ -95,6 +96,8 @@ type KVClient interface {
 	Advance(ctx context.Context, in *KVAdvanceRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Move has a range moved to another group. It answers "try again" while that goes on.
 	Move(ctx context.Context, in *KVMoveRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Probe is how the leader of one kv group asks another about values of unique indexes. Format 0.12.
+	Probe(ctx context.Context, in *KVProbeRequest, opts ...grpc.CallOption) (*KVProbeReply, error)
 	// Carry is how the leader of one kv group has a command applied in another.
 	Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.CallOption) (*command.KVResult, error)
 	// Replace holds up or lets go the readers of a row that is being replaced. Nothing is replicated.
@@ -378,6 +381,16 @@ func (c *kVClient) Move(ctx context.Context, in *KVMoveRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *kVClient) Probe(ctx context.Context, in *KVProbeRequest, opts ...grpc.CallOption) (*KVProbeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVProbeReply)
+	err := c.cc.Invoke(ctx, KV_Probe_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVClient) Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.CallOption) (*command.KVResult, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(command.KVResult)
@@ -441,6 +454,8 @@ type KVServer interface {
 	Advance(context.Context, *KVAdvanceRequest) (*KVChangeReply, error)
 	// Move has a range moved to another group. It answers "try again" while that goes on.
 	Move(context.Context, *KVMoveRequest) (*KVChangeReply, error)
+	// Probe is how the leader of one kv group asks another about values of unique indexes. Format 0.12.
+	Probe(context.Context, *KVProbeRequest) (*KVProbeReply, error)
 	// Carry is how the leader of one kv group has a command applied in another.
 	Carry(context.Context, *KVCarryRequest) (*command.KVResult, error)
 	// Replace holds up or lets go the readers of a row that is being replaced. Nothing is replicated.
@@ -532,6 +547,9 @@ func (UnimplementedKVServer) Advance(context.Context, *KVAdvanceRequest) (*KVCha
 }
 func (UnimplementedKVServer) Move(context.Context, *KVMoveRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedKVServer) Probe(context.Context, *KVProbeRequest) (*KVProbeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Probe not implemented")
 }
 func (UnimplementedKVServer) Carry(context.Context, *KVCarryRequest) (*command.KVResult, error) {
 	return nil, status.Error(codes.Unimplemented, "method Carry not implemented")
@@ -1021,6 +1039,24 @@ func _KV_Move_Handler(srv interface{}, ctx context.Context, dec func(interface{}
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KV_Probe_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVProbeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Probe(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Probe_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Probe(ctx, req.(*KVProbeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KV_Carry_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(KVCarryRequest)
 	if err := dec(in); err != nil {
@@ -1163,6 +1199,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Move",
 			Handler:    _KV_Move_Handler,
+		},
+		{
+			MethodName: "Probe",
+			Handler:    _KV_Probe_Handler,
 		},
 		{
 			MethodName: "Carry",

@@ -124,6 +124,7 @@ func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err erro
 		return 0, err
 	}
 	a.outbox.begin(c.Id)
+	kv.NoteRewrites(c.Parts)
 	for _, g := range slices.Sorted(maps.Keys(byGroup)) {
 		if table, err := a.prepareIn(ctx, g, byGroup[g]); err != nil {
 			return table, err

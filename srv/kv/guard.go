@@ -60,6 +60,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.KV_Drop_FullMethodName:       forOwner[*dcpb.KVDropRequest](s),
 		dcpb.KV_Configure_FullMethodName:  {Class: guard.User, Check: guard.For(s.checkConfigure)},
 
+		dcpb.KV_Probe_FullMethodName: {Class: guard.Members},
 		dcpb.KV_Carry_FullMethodName: {Class: guard.Members},
 	}
 }

@@ -51,6 +51,8 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	case c.GetEndTrash() != nil:
 		_, err := s.changeTable(ctx, op, r.Header, c.GetEndTrash().Id, c.GetEndTrash())
 		return &command.KVResult{}, err
+	case c.GetUniqueStep() != nil:
+		return s.propose(ctx, rep, id, c.GetUniqueStep())
 	case c.GetTell().GetSettings() != nil:
 		return s.propose(ctx, rep, id, c.GetTell())
 	case c.GetLand().GetIntent().GetRename() != nil:

@@ -183,6 +183,8 @@ func frees(op proto.Message) bool {
 		return true
 	case *command.KVFinish, *command.KVResolve:
 		return true
+	case *command.KVUniqueStep:
+		return true
 	case *command.KVSetTable:
 		return op.Safeguards != nil
 	case *command.KVMoveStep:
@@ -227,7 +229,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 		}
 		defer func() { dirDone(err) }()
 		done := s.shortLeases.Change(r.Group(), id, changed.keys)
-		out, err = r.Propose(ctx, id, command.Append(nil, c))
+		out, err = s.proposeChecked(ctx, r, id, op, c)
 		done(err)
 		return err
 	})

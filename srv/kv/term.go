@@ -43,6 +43,8 @@ type term struct {
 	indexing                     *chore // builds and removes indexes
 	texts                        *chore // updates text indexes
 	quotas                       sharedquota.Meter
+	verifies, voids              *chore // of unique indexes
+	reserved                     reservations
 	mover                        mover
 	traffic                      traffic
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
@@ -139,6 +141,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.reports = newChore("report a table in the trash", t.report)
 	t.indexing = newChore("build and remove indexes", t.stepIndexes)
 	t.texts = newChore("update text indexes", t.indexText)
+	t.verifies = newChore("verify a unique index", t.verifyUnique)
+	t.voids = newChore("end reservations of unique values", t.voidAbandoned)
 	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
 	for _, c := range []*chore{census, t.orphans, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
@@ -146,7 +150,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets, t.indexing, t.texts) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.voids, t.indexing, t.texts) {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	all.Go(func() { t.runOutbox(ctx) })
@@ -175,6 +179,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 			t.reports.add(ev.Table, 0)
 		case kv.Indexing:
 			t.indexing.add(ev.Table, 0)
+			t.verifies.add(ev.Table, 0)
 			t.texts.add(ev.Table, 0)
 		case kv.TextQueued:
 			t.texts.add(ev.Table, ev.AtMs+indexDelay.Milliseconds())
@@ -211,6 +216,9 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 			}
 			if len(table.Indexes) > 0 {
 				t.texts.add(id, 0)
+			}
+			if kv.HasUnique(table) {
+				t.verifies.add(id, 0)
 			}
 			if kv.NeedsIndexStep(table) {
 				t.indexing.add(id, 0)

@@ -64,6 +64,7 @@ func changedBy(op proto.Message) (w writeSet) {
 	case *command.KVMkdir, *command.KVSettle, *command.KVSweep, *command.KVPurge, *command.KVSetTable, *command.KVSplit,
 		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders, *command.KVIndexStep:
 	case *command.KVTextUpdate:
+	case *command.KVUniqueStep:
 	default:
 		w.keys = []shortlease.Key{{}}
 	}

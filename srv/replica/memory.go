@@ -122,6 +122,11 @@ func (m *Memory) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]b
 	if err := m.check(); err != nil {
 		return nil, err
 	}
+	select {
+	case <-UntilOf(ctx):
+		return nil, dc.Errorf(dc.NotLeader, "", "", "the term of the proposal has ended")
+	default:
+	}
 	m.index++
 	e := storage.Entry{Index: m.index, Term: 1, Clock: m.Clock(), Commands: [][]byte{command.Encode(id, body)}}
 	r := m.shard.Apply([]storage.Entry{e})[0][0]

@@ -240,6 +240,7 @@ type KVCommand struct {
 	//	*KVCommand_Lend
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
+	//	*KVCommand_UniqueStep
 	//	*KVCommand_IndexStep
 	//	*KVCommand_TextUpdate
 	//	*KVCommand_Txns
@@ -253,6 +254,8 @@ type KVCommand struct {
 	AnyRanges      bool           `protobuf:"varint,84,opt,name=any_ranges,json=anyRanges,proto3" json:"any_ranges,omitempty"`                // a transaction may span ranges; format 0.12
 	Origins        bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"`                                     // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	ElsewhereBytes uint64         `protobuf:"varint,70,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // what other groups have of the table, if it has a quota
+	Verdicts       []*KVVerdict   `protobuf:"bytes,111,rep,name=verdicts,proto3" json:"verdicts,omitempty"`                                   // for the unique indexes of tables in several groups
+	Unchecked      []byte         `protobuf:"bytes,112,opt,name=unchecked,proto3" json:"unchecked,omitempty"`                                 // why some verdicts are missing
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -508,6 +511,15 @@ func (x *KVCommand) GetSettle() *KVSettle {
 	return nil
 }
 
+func (x *KVCommand) GetUniqueStep() *KVUniqueStep {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_UniqueStep); ok {
+			return x.UniqueStep
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetIndexStep() *KVIndexStep {
 	if x != nil {
 		if x, ok := x.Op.(*KVCommand_IndexStep); ok {
@@ -610,6 +622,20 @@ func (x *KVCommand) GetElsewhereBytes() uint64 {
 	return 0
 }
 
+func (x *KVCommand) GetVerdicts() []*KVVerdict {
+	if x != nil {
+		return x.Verdicts
+	}
+	return nil
+}
+
+func (x *KVCommand) GetUnchecked() []byte {
+	if x != nil {
+		return x.Unchecked
+	}
+	return nil
+}
+
 type isKVCommand_Op interface {
 	isKVCommand_Op()
 }
@@ -707,6 +733,10 @@ type KVCommand_Settle struct {
 	Settle *KVSettle `protobuf:"bytes,24,opt,name=settle,proto3,oneof"`
 }
 
+type KVCommand_UniqueStep struct {
+	UniqueStep *KVUniqueStep `protobuf:"bytes,110,opt,name=unique_step,json=uniqueStep,proto3,oneof"` // format 0.12
+}
+
 type KVCommand_IndexStep struct {
 	IndexStep *KVIndexStep `protobuf:"bytes,100,opt,name=index_step,json=indexStep,proto3,oneof"` // format 0.12
 }
@@ -788,6 +818,8 @@ func (*KVCommand_Lend) isKVCommand_Op() {}
 func (*KVCommand_Land) isKVCommand_Op() {}
 
 func (*KVCommand_Settle) isKVCommand_Op() {}
+
+func (*KVCommand_UniqueStep) isKVCommand_Op() {}
 
 func (*KVCommand_IndexStep) isKVCommand_Op() {}
 
@@ -3320,8 +3352,11 @@ type KVPart struct {
 	ElsewhereBytes uint64                 `protobuf:"varint,4,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // see KVCommand
 	Vote           *KVVote                `protobuf:"bytes,5,opt,name=vote,proto3" json:"vote,omitempty"`                                            // in KVDecide, for a part of another group; txn then has only the table
 	ReservedBytes  uint64                 `protobuf:"varint,6,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`    // stored: its share of KVTable.prepared_bytes
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The keys of the table that each branch writes in other groups, for unique indexes.
+	ThenElsewhere      [][]byte `protobuf:"bytes,110,rep,name=then_elsewhere,json=thenElsewhere,proto3" json:"then_elsewhere,omitempty"`
+	OtherwiseElsewhere [][]byte `protobuf:"bytes,111,rep,name=otherwise_elsewhere,json=otherwiseElsewhere,proto3" json:"otherwise_elsewhere,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *KVPart) Reset() {
@@ -3396,6 +3431,20 @@ func (x *KVPart) GetReservedBytes() uint64 {
 	return 0
 }
 
+func (x *KVPart) GetThenElsewhere() [][]byte {
+	if x != nil {
+		return x.ThenElsewhere
+	}
+	return nil
+}
+
+func (x *KVPart) GetOtherwiseElsewhere() [][]byte {
+	if x != nil {
+		return x.OtherwiseElsewhere
+	}
+	return nil
+}
+
 // KVVote is what each branch of a prepared part would answer: values and reads, or a refusal.
 type KVVote struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3455,8 +3504,9 @@ type KVPrepare struct {
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // of this attempt; see kv.NewTxnID
 	Coordinator   uint64                 `protobuf:"varint,2,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
 	Parts         []*KVPart              `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`
-	Finish        []*KVOutcome           `protobuf:"bytes,4,rep,name=finish,proto3" json:"finish,omitempty"` // of earlier transactions, which are finished first
-	Fence         *KVFence               `protobuf:"bytes,5,opt,name=fence,proto3" json:"fence,omitempty"`   // of the client's request
+	Finish        []*KVOutcome           `protobuf:"bytes,4,rep,name=finish,proto3" json:"finish,omitempty"`    // of earlier transactions, which are finished first
+	Fence         *KVFence               `protobuf:"bytes,5,opt,name=fence,proto3" json:"fence,omitempty"`      // of the client's request
+	Claims        bool                   `protobuf:"varint,110,opt,name=claims,proto3" json:"claims,omitempty"` // stored: it has claimed values of unique indexes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3524,6 +3574,13 @@ func (x *KVPrepare) GetFence() *KVFence {
 		return x.Fence
 	}
 	return nil
+}
+
+func (x *KVPrepare) GetClaims() bool {
+	if x != nil {
+		return x.Claims
+	}
+	return false
 }
 
 // KVIntent describes a prepared transaction.
@@ -4235,6 +4292,8 @@ type KVTable struct {
 	DroppedIndexes []*KVIndex             `protobuf:"bytes,101,rep,name=dropped_indexes,json=droppedIndexes,proto3" json:"dropped_indexes,omitempty"` // whose records are being removed
 	Safeguards     *Safeguards            `protobuf:"bytes,70,opt,name=safeguards,proto3" json:"safeguards,omitempty"`
 	BytesAtQuota   uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
+	UniqueEpoch    uint64                 `protobuf:"varint,110,opt,name=unique_epoch,json=uniqueEpoch,proto3" json:"unique_epoch,omitempty"`     // a KVVerdict holds while this stays the same
+	Kept           []*KVKeptValues        `protobuf:"bytes,111,rep,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4500,6 +4559,20 @@ func (x *KVTable) GetBytesAtQuota() uint64 {
 	return 0
 }
 
+func (x *KVTable) GetUniqueEpoch() uint64 {
+	if x != nil {
+		return x.UniqueEpoch
+	}
+	return 0
+}
+
+func (x *KVTable) GetKept() []*KVKeptValues {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
 type KVRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4722,7 +4795,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xd0\r\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xe4\x0e\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -4748,7 +4821,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x05purge\x18\x15 \x01(\v2\x16.dc.command.v1.KVPurgeH\x00R\x05purge\x12+\n" +
 	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
-	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12;\n" +
+	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12>\n" +
+	"\vunique_step\x18n \x01(\v2\x1b.dc.command.v1.KVUniqueStepH\x00R\n" +
+	"uniqueStep\x12;\n" +
 	"\n" +
 	"index_step\x18d \x01(\v2\x1a.dc.command.v1.KVIndexStepH\x00R\tindexStep\x12>\n" +
 	"\vtext_update\x18s \x01(\v2\x1b.dc.command.v1.KVTextUpdateH\x00R\n" +
@@ -4763,7 +4838,9 @@ const file_kv_proto_rawDesc = "" +
 	"\n" +
 	"any_ranges\x18T \x01(\bR\tanyRanges\x12\x18\n" +
 	"\aorigins\x18\x19 \x01(\bR\aorigins\x12'\n" +
-	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytesB\x04\n" +
+	"\x0felsewhere_bytes\x18F \x01(\x04R\x0eelsewhereBytes\x124\n" +
+	"\bverdicts\x18o \x03(\v2\x18.dc.command.v1.KVVerdictR\bverdicts\x12\x1c\n" +
+	"\tunchecked\x18p \x01(\fR\tuncheckedB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -4994,7 +5071,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x03why\x18\x04 \x01(\fR\x03why\"6\n" +
 	"\bKVSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xf8\x01\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xd0\x02\n" +
 	"\x06KVPart\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12&\n" +
 	"\x03txn\x18\x02 \x01(\v2\x14.dc.command.v1.KVTxnR\x03txn\x125\n" +
@@ -5002,16 +5079,19 @@ const file_kv_proto_rawDesc = "" +
 	"table_perm\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12'\n" +
 	"\x0felsewhere_bytes\x18\x04 \x01(\x04R\x0eelsewhereBytes\x12)\n" +
 	"\x04vote\x18\x05 \x01(\v2\x15.dc.command.v1.KVVoteR\x04vote\x12%\n" +
-	"\x0ereserved_bytes\x18\x06 \x01(\x04R\rreservedBytes\"l\n" +
+	"\x0ereserved_bytes\x18\x06 \x01(\x04R\rreservedBytes\x12%\n" +
+	"\x0ethen_elsewhere\x18n \x03(\fR\rthenElsewhere\x12/\n" +
+	"\x13otherwise_elsewhere\x18o \x03(\fR\x12otherwiseElsewhere\"l\n" +
 	"\x06KVVote\x12+\n" +
 	"\x04then\x18\x01 \x01(\v2\x17.dc.command.v1.KVResultR\x04then\x125\n" +
-	"\totherwise\x18\x02 \x01(\v2\x17.dc.command.v1.KVResultR\totherwise\"\xca\x01\n" +
+	"\totherwise\x18\x02 \x01(\v2\x17.dc.command.v1.KVResultR\totherwise\"\xe2\x01\n" +
 	"\tKVPrepare\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12+\n" +
 	"\x05parts\x18\x03 \x03(\v2\x15.dc.command.v1.KVPartR\x05parts\x120\n" +
 	"\x06finish\x18\x04 \x03(\v2\x18.dc.command.v1.KVOutcomeR\x06finish\x12,\n" +
-	"\x05fence\x18\x05 \x01(\v2\x16.dc.command.v1.KVFenceR\x05fence\"\x83\x01\n" +
+	"\x05fence\x18\x05 \x01(\v2\x16.dc.command.v1.KVFenceR\x05fence\x12\x16\n" +
+	"\x06claims\x18n \x01(\bR\x06claims\"\x83\x01\n" +
 	"\bKVIntent\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vcoordinator\x18\x02 \x01(\x04R\vcoordinator\x12\x14\n" +
@@ -5069,7 +5149,7 @@ const file_kv_proto_rawDesc = "" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
-	"\aemptied\x18\f \x01(\bR\aemptied\"\xc5\a\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\"\x99\b\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5110,7 +5190,9 @@ const file_kv_proto_rawDesc = "" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x19.dc.command.v1.SafeguardsR\n" +
 	"safeguards\x12$\n" +
-	"\x0ebytes_at_quota\x18G \x01(\x04R\fbytesAtQuota\"\xb6\x03\n" +
+	"\x0ebytes_at_quota\x18G \x01(\x04R\fbytesAtQuota\x12!\n" +
+	"\funique_epoch\x18n \x01(\x04R\vuniqueEpoch\x12/\n" +
+	"\x04kept\x18o \x03(\v2\x1b.dc.command.v1.KVKeptValuesR\x04kept\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -5219,14 +5301,17 @@ var file_kv_proto_goTypes = []any{
 	(*KVTable)(nil),       // 50: dc.command.v1.KVTable
 	(*KVRange)(nil),       // 51: dc.command.v1.KVRange
 	(*KVState)(nil),       // 52: dc.command.v1.KVState
-	(*KVIndexStep)(nil),   // 53: dc.command.v1.KVIndexStep
-	(*KVTextUpdate)(nil),  // 54: dc.command.v1.KVTextUpdate
-	(*EndTrash)(nil),      // 55: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil), // 56: dc.command.v1.SetSafeguards
-	(*KVIndexSpec)(nil),   // 57: dc.command.v1.KVIndexSpec
-	(*Refusal)(nil),       // 58: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 59: dc.command.v1.Safeguards
-	(*KVIndex)(nil),       // 60: dc.command.v1.KVIndex
+	(*KVUniqueStep)(nil),  // 53: dc.command.v1.KVUniqueStep
+	(*KVIndexStep)(nil),   // 54: dc.command.v1.KVIndexStep
+	(*KVTextUpdate)(nil),  // 55: dc.command.v1.KVTextUpdate
+	(*EndTrash)(nil),      // 56: dc.command.v1.EndTrash
+	(*KVVerdict)(nil),     // 57: dc.command.v1.KVVerdict
+	(*SetSafeguards)(nil), // 58: dc.command.v1.SetSafeguards
+	(*KVIndexSpec)(nil),   // 59: dc.command.v1.KVIndexSpec
+	(*Refusal)(nil),       // 60: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 61: dc.command.v1.Safeguards
+	(*KVIndex)(nil),       // 62: dc.command.v1.KVIndex
+	(*KVKeptValues)(nil),  // 63: dc.command.v1.KVKeptValues
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -5252,77 +5337,80 @@ var file_kv_proto_depIdxs = []int32{
 	35, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
 	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
 	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	53, // 23: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
-	54, // 24: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
-	17, // 25: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	41, // 26: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
-	44, // 27: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
-	46, // 28: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
-	47, // 29: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
-	26, // 30: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	55, // 31: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	4,  // 32: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 33: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 34: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 35: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 36: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	56, // 37: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	57, // 38: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
-	14, // 39: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 40: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 41: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 42: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 43: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	58, // 44: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 45: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 46: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 47: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 48: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 49: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 50: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 51: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	59, // 52: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	57, // 53: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
-	51, // 54: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 55: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 56: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 57: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 58: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 59: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 60: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 61: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	16, // 62: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 63: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 64: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	48, // 65: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	48, // 66: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	39, // 67: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	45, // 68: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	33, // 69: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	42, // 70: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	39, // 71: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	58, // 72: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	45, // 73: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	49, // 74: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 75: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	49, // 76: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 77: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 78: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 79: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	40, // 80: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	45, // 81: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	48, // 82: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 83: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	58, // 84: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	60, // 85: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	60, // 86: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	59, // 87: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	2,  // 88: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	89, // [89:89] is the sub-list for method output_type
-	89, // [89:89] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	53, // 23: dc.command.v1.KVCommand.unique_step:type_name -> dc.command.v1.KVUniqueStep
+	54, // 24: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
+	55, // 25: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
+	17, // 26: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	41, // 27: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	44, // 28: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	46, // 29: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	47, // 30: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	26, // 31: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	56, // 32: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	57, // 33: dc.command.v1.KVCommand.verdicts:type_name -> dc.command.v1.KVVerdict
+	4,  // 34: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 35: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 36: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 37: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 38: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	58, // 39: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	59, // 40: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	14, // 41: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 42: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 43: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 44: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 45: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	60, // 46: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 47: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 48: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 49: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 50: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 51: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 52: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 53: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	61, // 54: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	59, // 55: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	51, // 56: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 57: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 58: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 59: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 60: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 61: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 62: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 63: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	16, // 64: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 65: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	40, // 66: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	48, // 67: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	48, // 68: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	39, // 69: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	45, // 70: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	33, // 71: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	42, // 72: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	39, // 73: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	60, // 74: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	45, // 75: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	49, // 76: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 77: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	49, // 78: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 79: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 80: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 81: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	40, // 82: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	45, // 83: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	48, // 84: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 85: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	60, // 86: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	62, // 87: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	62, // 88: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	61, // 89: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	63, // 90: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
+	2,  // 91: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	92, // [92:92] is the sub-list for method output_type
+	92, // [92:92] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -5357,6 +5445,7 @@ func file_kv_proto_init() {
 		(*KVCommand_Lend)(nil),
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
+		(*KVCommand_UniqueStep)(nil),
 		(*KVCommand_IndexStep)(nil),
 		(*KVCommand_TextUpdate)(nil),
 		(*KVCommand_Txns)(nil),

@@ -25,13 +25,16 @@ const (
 
 // KVIndexSpec is the definition of an index. The table's home sends it to the other groups.
 type KVIndexSpec struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // the home's revision when it was created, so no id is used twice
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Text          bool                   `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`  // for search; otherwise of JSON values
-	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"` // as jsonfield.ParsePath reads it; empty in a text index of whole values
-	Unique        bool                   `protobuf:"varint,5,opt,name=unique,proto3" json:"unique,omitempty"`
-	Language      string                 `protobuf:"bytes,6,opt,name=language,proto3" json:"language,omitempty"` // of a text index's stemmer; empty: none
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // the home's revision when it was created, so no id is used twice
+	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Text     bool                   `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`  // for search; otherwise of JSON values
+	Field    string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"` // as jsonfield.ParsePath reads it; empty in a text index of whole values
+	Unique   bool                   `protobuf:"varint,5,opt,name=unique,proto3" json:"unique,omitempty"`
+	Language string                 `protobuf:"bytes,6,opt,name=language,proto3" json:"language,omitempty"` // of a text index's stemmer; empty: none
+	// The end of a unique index's build.
+	Verified      bool `protobuf:"varint,110,opt,name=verified,proto3" json:"verified,omitempty"`
+	Failed        bool `protobuf:"varint,111,opt,name=failed,proto3" json:"failed,omitempty"` // two rows had the same value; it goes on as an index that is not unique
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,6 +109,20 @@ func (x *KVIndexSpec) GetLanguage() string {
 		return x.Language
 	}
 	return ""
+}
+
+func (x *KVIndexSpec) GetVerified() bool {
+	if x != nil {
+		return x.Verified
+	}
+	return false
+}
+
+func (x *KVIndexSpec) GetFailed() bool {
+	if x != nil {
+		return x.Failed
+	}
+	return false
 }
 
 // KVIndex is one group's state of an index. It covers all rows that the group stores, whether it serves them or not.
@@ -240,18 +257,272 @@ func (x *KVIndexStep) GetTable() uint64 {
 	return 0
 }
 
+// KVVerdict says whether other groups have one of the values that a change gives to rows (docs/design/unique.md).
+type KVVerdict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`      // see kv.UniqueCheck
+	Taken         *uint32                `protobuf:"varint,2,opt,name=taken,proto3,oneof" json:"taken,omitempty"` // the position of such a value
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVVerdict) Reset() {
+	*x = KVVerdict{}
+	mi := &file_kv_index_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVVerdict) ProtoMessage() {}
+
+func (x *KVVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_index_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVVerdict.ProtoReflect.Descriptor instead.
+func (*KVVerdict) Descriptor() ([]byte, []int) {
+	return file_kv_index_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KVVerdict) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *KVVerdict) GetTaken() uint32 {
+	if x != nil && x.Taken != nil {
+		return *x.Taken
+	}
+	return 0
+}
+
+// KVValueHolder has a value of a unique index, or may be about to.
+type KVValueHolder struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         uint32                 `protobuf:"varint,1,opt,name=value,proto3" json:"value,omitempty"`                             // its position in the request
+	Pending       bool                   `protobuf:"varint,2,opt,name=pending,proto3" json:"pending,omitempty"`                         // an unfinished change decides whether it has the value
+	Row           []byte                 `protobuf:"bytes,3,opt,name=row,proto3" json:"row,omitempty"`                                  // of a row: the digest of its key
+	Claim         []byte                 `protobuf:"bytes,4,opt,name=claim,proto3" json:"claim,omitempty"`                              // of a prepared transaction: a byte with its branches, and its id
+	ReservedIn    uint64                 `protobuf:"varint,5,opt,name=reserved_in,json=reservedIn,proto3" json:"reserved_in,omitempty"` // of a leader's reservation: its group
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVValueHolder) Reset() {
+	*x = KVValueHolder{}
+	mi := &file_kv_index_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVValueHolder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVValueHolder) ProtoMessage() {}
+
+func (x *KVValueHolder) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_index_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVValueHolder.ProtoReflect.Descriptor instead.
+func (*KVValueHolder) Descriptor() ([]byte, []int) {
+	return file_kv_index_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KVValueHolder) GetValue() uint32 {
+	if x != nil {
+		return x.Value
+	}
+	return 0
+}
+
+func (x *KVValueHolder) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
+}
+
+func (x *KVValueHolder) GetRow() []byte {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+func (x *KVValueHolder) GetClaim() []byte {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
+func (x *KVValueHolder) GetReservedIn() uint64 {
+	if x != nil {
+		return x.ReservedIn
+	}
+	return 0
+}
+
+// KVKeptValues are the values of unique indexes that a half-written row had.
+type KVKeptValues struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Values        [][]byte               `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"` // their digests
+	UntilMs       int64                  `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVKeptValues) Reset() {
+	*x = KVKeptValues{}
+	mi := &file_kv_index_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVKeptValues) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVKeptValues) ProtoMessage() {}
+
+func (x *KVKeptValues) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_index_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVKeptValues.ProtoReflect.Descriptor instead.
+func (*KVKeptValues) Descriptor() ([]byte, []int) {
+	return file_kv_index_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KVKeptValues) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KVKeptValues) GetValues() [][]byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *KVKeptValues) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+// KVUniqueStep advances KVTable.unique_epoch, or with duplicates ends the build of an index at the table's home.
+type KVUniqueStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // if not 0, the command is refused unless the group has built that index
+	Duplicates    *bool                  `protobuf:"varint,3,opt,name=duplicates,proto3,oneof" json:"duplicates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVUniqueStep) Reset() {
+	*x = KVUniqueStep{}
+	mi := &file_kv_index_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVUniqueStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVUniqueStep) ProtoMessage() {}
+
+func (x *KVUniqueStep) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_index_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVUniqueStep.ProtoReflect.Descriptor instead.
+func (*KVUniqueStep) Descriptor() ([]byte, []int) {
+	return file_kv_index_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KVUniqueStep) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVUniqueStep) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *KVUniqueStep) GetDuplicates() bool {
+	if x != nil && x.Duplicates != nil {
+		return *x.Duplicates
+	}
+	return false
+}
+
 var File_kv_index_proto protoreflect.FileDescriptor
 
 const file_kv_index_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_index.proto\x12\rdc.command.v1\x1a\rkv_text.proto\"\x8f\x01\n" +
+	"\x0ekv_index.proto\x12\rdc.command.v1\x1a\rkv_text.proto\"\xc3\x01\n" +
 	"\vKVIndexSpec\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\bR\x04text\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06unique\x18\x05 \x01(\bR\x06unique\x12\x1a\n" +
-	"\blanguage\x18\x06 \x01(\tR\blanguage\"\xc5\x01\n" +
+	"\blanguage\x18\x06 \x01(\tR\blanguage\x12\x1a\n" +
+	"\bverified\x18n \x01(\bR\bverified\x12\x16\n" +
+	"\x06failed\x18o \x01(\bR\x06failed\"\xc5\x01\n" +
 	"\aKVIndex\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x12\n" +
@@ -260,7 +531,29 @@ const file_kv_index_proto_rawDesc = "" +
 	"\askipped\x18\x05 \x01(\x03R\askipped\x120\n" +
 	"\x05queue\x18s \x01(\v2\x1a.dc.command.v1.KVTextQueueR\x05queue\"#\n" +
 	"\vKVIndexStep\x12\x14\n" +
-	"\x05table\x18\x01 \x01(\x04R\x05tableB\x1bZ\x19missingos/storage/commandb\x06proto3"
+	"\x05table\x18\x01 \x01(\x04R\x05table\"H\n" +
+	"\tKVVerdict\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x19\n" +
+	"\x05taken\x18\x02 \x01(\rH\x00R\x05taken\x88\x01\x01B\b\n" +
+	"\x06_taken\"\x88\x01\n" +
+	"\rKVValueHolder\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\rR\x05value\x12\x18\n" +
+	"\apending\x18\x02 \x01(\bR\apending\x12\x10\n" +
+	"\x03row\x18\x03 \x01(\fR\x03row\x12\x14\n" +
+	"\x05claim\x18\x04 \x01(\fR\x05claim\x12\x1f\n" +
+	"\vreserved_in\x18\x05 \x01(\x04R\n" +
+	"reservedIn\"S\n" +
+	"\fKVKeptValues\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
+	"\x06values\x18\x02 \x03(\fR\x06values\x12\x19\n" +
+	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\"n\n" +
+	"\fKVUniqueStep\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12#\n" +
+	"\n" +
+	"duplicates\x18\x03 \x01(\bH\x00R\n" +
+	"duplicates\x88\x01\x01B\r\n" +
+	"\v_duplicatesB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
 	file_kv_index_proto_rawDescOnce sync.Once
@@ -274,16 +567,20 @@ func file_kv_index_proto_rawDescGZIP() []byte {
 	return file_kv_index_proto_rawDescData
 }
 
-var file_kv_index_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_kv_index_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_kv_index_proto_goTypes = []any{
-	(*KVIndexSpec)(nil), // 0: dc.command.v1.KVIndexSpec
-	(*KVIndex)(nil),     // 1: dc.command.v1.KVIndex
-	(*KVIndexStep)(nil), // 2: dc.command.v1.KVIndexStep
-	(*KVTextQueue)(nil), // 3: dc.command.v1.KVTextQueue
+	(*KVIndexSpec)(nil),   // 0: dc.command.v1.KVIndexSpec
+	(*KVIndex)(nil),       // 1: dc.command.v1.KVIndex
+	(*KVIndexStep)(nil),   // 2: dc.command.v1.KVIndexStep
+	(*KVVerdict)(nil),     // 3: dc.command.v1.KVVerdict
+	(*KVValueHolder)(nil), // 4: dc.command.v1.KVValueHolder
+	(*KVKeptValues)(nil),  // 5: dc.command.v1.KVKeptValues
+	(*KVUniqueStep)(nil),  // 6: dc.command.v1.KVUniqueStep
+	(*KVTextQueue)(nil),   // 7: dc.command.v1.KVTextQueue
 }
 var file_kv_index_proto_depIdxs = []int32{
 	0, // 0: dc.command.v1.KVIndex.spec:type_name -> dc.command.v1.KVIndexSpec
-	3, // 1: dc.command.v1.KVIndex.queue:type_name -> dc.command.v1.KVTextQueue
+	7, // 1: dc.command.v1.KVIndex.queue:type_name -> dc.command.v1.KVTextQueue
 	2, // [2:2] is the sub-list for method output_type
 	2, // [2:2] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name
@@ -297,13 +594,15 @@ func file_kv_index_proto_init() {
 		return
 	}
 	file_kv_text_proto_init()
+	file_kv_index_proto_msgTypes[3].OneofWrappers = []any{}
+	file_kv_index_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_index_proto_rawDesc), len(file_kv_index_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -12,7 +12,7 @@ import (
 )
 
 func init() {
-	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed}
+	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed, dcpb.KV_Probe_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
 		"Txns", "Commit",

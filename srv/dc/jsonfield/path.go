@@ -95,6 +95,12 @@ func (p Path) Strings(doc []byte) (all []string) {
 	return all
 }
 
+// Unfinished tells whether doc starts like an object or array, and is not JSON.
+func Unfinished(doc []byte) bool {
+	start := bytes.TrimLeft(doc, "\ufeff"+space)
+	return len(start) > 0 && (start[0] == '{' || start[0] == '[') && document(doc) == nil
+}
+
 // document strips a byte order mark and white space. It returns nil unless the rest is one JSON value.
 func document(doc []byte) []byte {
 	doc = bytes.Trim(bytes.TrimPrefix(doc, []byte("\ufeff")), space)

@@ -149,6 +149,7 @@ func (s *stage) adopt(m *command.KVMove, g *Range) {
 	g.State, g.Source, g.Move = command.KVRange_SERVED, 0, 0
 	g.Epoch, g.Auto, g.JoinedFrom, g.JoinedTo = m.Range.Epoch, m.Range.Auto, m.Range.JoinedFrom, m.Range.JoinedTo
 	s.renew(g)
+	s.voidVerdicts()
 	s.adoptText()
 	s.Record.Rows += uint64(g.Rows)
 	s.Record.Bytes += uint64(g.Bytes)

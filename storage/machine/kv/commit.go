@@ -76,7 +76,7 @@ func (a applier) test(p *command.KVPart) (holds bool, err error) {
 
 // try stages one branch of a part, and writes nothing. If the result is a refusal, there is no stage.
 func (a applier) try(p *command.KVPart, succeeded bool) (*stage, *command.KVResult) {
-	a.elsewhereBytes = p.ElsewhereBytes
+	a.elsewhereBytes, a.scope = p.ElsewhereBytes, a.unique.scopeOf(p, succeeded)
 	res := &command.KVResult{}
 	s, err := a.stage(opTxn, p.Txn.Table)
 	if err == nil {

@@ -62,12 +62,12 @@ func (s *stage) changeIndexes(c *command.KVSetTable) (*command.KVResult, error) 
 			return nil, noIndex(op, c.GetDropIndex())
 		}
 		specs = slices.DeleteFunc(specs, func(x *command.KVIndexSpec) bool { return x == ix.Spec })
-	case old != nil && sameDefinition(old, spec):
+	case old != nil && !old.Failed && sameDefinition(old, spec):
 		return &command.KVResult{}, nil
-	case old != nil:
+	case old != nil && !old.Failed:
 		return nil, dc.Errorf(dc.Exists, op, "",
 			"index %s exists with another definition; use drop-index first, or another name", spec.Name)
-	case len(specs) >= dc.MaxKVIndexes:
+	case old == nil && len(specs) >= dc.MaxKVIndexes:
 		return nil, dc.Errorf(dc.TooLarge, op, "", "a table has at most %d indexes (MaxKVIndexes)", dc.MaxKVIndexes)
 	case len(s.Record.DroppedIndexes) > dc.MaxKVIndexes:
 		return nil, dc.Errorf(dc.Busy, op, "", "the table's dropped indexes are still being removed; try again")
@@ -76,7 +76,8 @@ func (s *stage) changeIndexes(c *command.KVSetTable) (*command.KVResult, error) 
 			return nil, err
 		}
 		spec.Id = s.nextRevision()
-		specs = append(specs, spec)
+		spec.Verified = spec.Unique && s.Record.Rows == 0 && s.Record.Edition == 0 && s.Record.Prepared == 0
+		specs = append(slices.DeleteFunc(specs, func(x *command.KVIndexSpec) bool { return x == old }), spec)
 	}
 	s.setIndexes(specs)
 	newEdition(s.tx, s.id, s.Record)

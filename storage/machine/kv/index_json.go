@@ -1,11 +1,9 @@
 package kv
 
 import (
-	"iter"
 	"slices"
 
 	"missingos/srv/dc/jsonfield"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/tuple"
 )
@@ -30,17 +28,6 @@ func takeEntry(k []byte) (_ jsonfield.Value, stored []byte) {
 		panic("kv: an index entry does not decode")
 	}
 	return jsonfield.Value(v), slices.Concat([]byte{rowRow}, k[1:tableBytes], row)
-}
-
-// entriesOf yields the stored keys of the rows that have a value, also of rows that the group does not serve.
-func entriesOf(r storage.Reader, table, index uint64, v jsonfield.Value) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		for _, stored := range entriesIn(r, keysUnder(valuePrefix(table, index, v))) {
-			if !yield(stored) {
-				return
-			}
-		}
-	}
 }
 
 // indexValues returns the values that a row has in a JSON index, in order. The row may be nil.

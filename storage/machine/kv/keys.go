@@ -26,6 +26,8 @@ import (
 //	y<table><index><value><segment>... an entry of a JSON index (empty)
 //	d<table><index><position>          KVTextKeys, in the queue of a text index
 //	f<table><index>...                 a record of a text index, as storage/text writes it
+//	uv<digest>             the claim of a prepared transaction on a value of a unique index
+//	ut<id><digest>         that transaction has such a claim (empty)
 //	o                      KVMove, of the range that is leaving
 //	m<group>               the last move from that group that was concluded here
 //	n<id>                  KVLend, an intent
@@ -48,6 +50,7 @@ const (
 	rowText      = 'f'
 	rowVersion   = 'v'
 	rowEntry     = 'y'
+	rowClaim     = 'u'
 	rowConcluded = 'm'
 	rowIntent    = 'n'
 	rowLock      = 'i'

@@ -134,6 +134,7 @@ func (s *stage) goOn(step command.KVMoveStep_Step, m *command.KVMove, counted *c
 // release is where the range ceases to be this group's. A range's own totals are estimates; the target has counted, so the table's stay exact.
 func (s *stage) release(m *command.KVMove, g *Range, counted *command.KVRange) {
 	s.renew(g)
+	s.voidVerdicts()
 	g.State, s.Record.Leaving = command.KVRange_RELEASED, false
 	s.Record.Rows -= uint64(counted.GetRows())
 	s.Record.Bytes -= uint64(counted.GetBytes())

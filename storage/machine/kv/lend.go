@@ -163,7 +163,7 @@ func (s *stage) land(c *command.KVLand) (*command.KVResult, error) {
 			return nil, err
 		}
 	}
-	return &command.KVResult{}, nil
+	return &command.KVResult{}, s.checkLanding(c)
 }
 
 // settle ends an intent, also in a range that is frozen: a move waits for it. It may be repeated.

@@ -35,7 +35,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 		s.write(p.Key, p.Value, old, true, c.Owner)
 	}
 	s.packing = s.version > 2 && len(rows) >= packRows && s.packable()
-	return &command.KVResult{}, s.checkStaged(op, before)
+	return &command.KVResult{}, s.checkRows(op, before)
 }
 
 func pairsOf(op string, c *command.KVLoad) ([]command.Pair, error) {

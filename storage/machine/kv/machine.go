@@ -34,10 +34,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < 1 || c.Version > Version {
 		panic(fmt.Sprintf("kv: command version %d, this program knows %d", c.Version, Version))
 	}
-	res, err := applier{
-		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
-		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(&c), anyRanges: c.AnyRanges,
-	}.apply(&c)
+	res, err := newApplier(tx, &c).apply(&c)
 	if err != nil {
 		return nil, err
 	}
@@ -54,6 +51,17 @@ type applier struct {
 	seesTrash      bool   // the command also applies to a table in the trash
 	anyRanges      bool   // see command.KVCommand
 	revision       uint64 // if not 0, that of all changes; whoever sets it stores the group's revision afterwards
+
+	unique *uniqueChecks // nil: unique indexes are not checked
+	scope  uniqueScope
+}
+
+func newApplier(tx storage.Tx, c *command.KVCommand) applier {
+	return applier{
+		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
+		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(c), anyRanges: c.AnyRanges,
+		unique: &uniqueChecks{command: c},
+	}
 }
 
 func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
@@ -122,6 +130,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 // apply012 has more of the commands of format 0.12.
 func (a applier) apply012(c *command.KVCommand) (*command.KVResult, error) {
 	switch op := c.Op.(type) {
+	case *command.KVCommand_UniqueStep:
+		return a.amending("kv.index", op.UniqueStep.Table, func(s *stage) error { return s.uniqueStep(op.UniqueStep) })
 	case *command.KVCommand_Prepare:
 		return a.prepare(op.Prepare), nil
 	case *command.KVCommand_Decide:
@@ -202,9 +212,13 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 	if err == nil && !(c.Undo && s.mayUndo()) {
 		err = s.checkQuota(op, c.Key, growth(c.Key, value, old))
 	}
+	if err == nil {
+		err = s.checkUniquePut(op, c.Key, value, old)
+	}
 	if err != nil {
 		return nil, err
 	}
+	s.keepValues(c.Key, value, old)
 	return without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)), nil
 }
 

@@ -115,7 +115,7 @@ func (a applier) vote(parts []*command.KVPart) *command.KVResult {
 }
 
 func (a applier) lock(c *command.KVPrepare) {
-	a.tx.Set(preparedKey(c.Id), encode(&command.KVPrepare{Id: c.Id, Parts: c.Parts}))
+	a.tx.Set(preparedKey(c.Id), encode(&command.KVPrepare{Id: c.Id, Parts: c.Parts, Claims: a.claimValues(c.Id)}))
 	for _, p := range c.Parts {
 		for _, key := range TxnKeys(p.Txn) {
 			a.tx.Set(lockKey(p.Txn.Table, key), c.Id)
@@ -131,6 +131,9 @@ func (a applier) lock(c *command.KVPrepare) {
 
 func (a applier) unlock(c *command.KVPrepare) {
 	a.tx.Delete(preparedKey(c.Id))
+	if c.Claims {
+		a.releaseClaims(c.Id)
+	}
 	for _, p := range c.Parts {
 		for _, key := range TxnKeys(p.Txn) {
 			a.tx.Delete(lockKey(p.Txn.Table, key))

@@ -17,7 +17,7 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 	from, before := s.row(c.From), s.Record.Bytes
 	if from == nil || from.Dir {
 		if s.isDir(c.From) {
-			return &command.KVResult{}, cmp.Or(s.renameDir(c), s.checkStaged(op, before))
+			return &command.KVResult{}, cmp.Or(s.renameDir(c), s.checkRows(op, before))
 		}
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.From), "")
 	}
@@ -31,7 +31,7 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 		}
 		s.keepParent(c.From)
 	}
-	return &command.KVResult{Row: without(from)}, s.checkStaged(op, before)
+	return &command.KVResult{Row: without(from)}, s.checkRows(op, before)
 }
 
 // freeForRow makes sure that a row can get the new name.

@@ -52,6 +52,8 @@ func seesTrash(c *command.KVCommand) bool {
 	switch c.Op.(type) {
 	case *command.KVCommand_Tell, *command.KVCommand_Settle, *command.KVCommand_Expire, *command.KVCommand_Purge:
 		return true
+	case *command.KVCommand_UniqueStep:
+		return c.GetUniqueStep().Index == 0
 	case *command.KVCommand_MoveStep:
 		return c.GetMoveStep().Step != command.KVMoveStep_LEAVE
 	}

@@ -60,7 +60,10 @@ func (s *stage) branch(c *command.KVTxn, actions []*command.KVAction, res *comma
 			return err
 		}
 	}
-	return s.checkStaged(opTxn, before)
+	if len(actions) == 1 { // it was checked before it was staged
+		return nil
+	}
+	return s.checkRows(opTxn, before)
 }
 
 func (s *stage) holds(c *command.KVCondition) bool {
@@ -113,6 +116,9 @@ func (s *stage) act(a *command.KVAction, owner *command.KVOwner, alone bool, res
 	}
 	if alone {
 		if err := s.checkQuota(op, a.Key, growth(a.Key, value, old)); err != nil {
+			return err
+		}
+		if err := s.checkUniquePut(op, a.Key, value, old); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,69 @@
+package kv
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// verifyPoll is how often a table's home looks whether all groups have built a unique index.
+const verifyPoll = 100 * time.Millisecond
+
+// verifyUnique searches a new unique index for duplicates, at the table's home, and records the result.
+func (t *term) verifyUnique(ctx context.Context, table uint64) (againMs int64, err error) {
+	record := &command.KVTable{}
+	err = t.local(table, func(_ kv.Rows, open *kv.Table) { record = open.Record })
+	i := slices.IndexFunc(record.Indexes, kv.Unverified)
+	if err != nil || record.Home != 0 || i < 0 {
+		return 0, err
+	}
+	if ix := record.Indexes[i]; !kv.Building(ix) {
+		err = t.verify(ctx, table, ix.Spec)
+	}
+	if errors.Is(err, dc.Busy) || errors.Is(err, dc.NotFound) { // a member is building it, or it was dropped
+		err = nil
+	}
+	return t.in(verifyPoll), err
+}
+
+// verify first ends all writes that were checked against an incomplete index. No new duplicate can arise after that.
+func (t *term) verify(ctx context.Context, table uint64, spec *command.KVIndexSpec) error {
+	peers, err := t.prober()
+	if err != nil {
+		return err
+	}
+	step := &command.KVUniqueStep{Table: table, Index: spec.Id}
+	if err := t.stepEverywhere(ctx, step); err != nil { // all groups have built it
+		return err
+	}
+	// A transaction that was prepared before the index existed has claimed no values, so checks may have missed them.
+	if err := peers.AwaitIntents(ctx, t.r.Group(), table, spec.Name); err != nil {
+		return err
+	}
+	if err := t.stepEverywhere(ctx, step); err != nil { // the verdicts from before are void
+		return err
+	}
+	found, err := peers.HasDuplicates(ctx, t.r.Group(), table, spec)
+	if err == nil {
+		_, err = t.do(ctx, &command.KVUniqueStep{Table: table, Index: spec.Id, Duplicates: &found})
+	}
+	return err
+}
+
+func (t *term) stepEverywhere(ctx context.Context, step *command.KVUniqueStep) error {
+	if _, err := t.do(ctx, step); err != nil {
+		return err
+	}
+	record, err := localRecord(t.r, step.Table)
+	for _, g := range record.GetMembers() {
+		if err == nil {
+			_, err = t.carry(ctx, g, step)
+		}
+	}
+	return err
+}
