@@ -25,13 +25,14 @@ func kvCommands() []*Command {
 		from, to, prefix, format, after, at, match, bounds string
 		limit                                              int
 		keys, reverse, skipDenied                          bool
+		index                                              indexWords
 	}
 	return []*Command{
 		listCommand("kv", "kv", "list the tables, or a table's rows", "[TABLE]", "ls /dc/kv/TABLE"),
 		{
-			Noun: "kv", Verb: "scan", Args: "TABLE", Short: "stream a table's rows in key order",
+			Noun: "kv", Verb: "scan", Args: "TABLE", Short: "stream a table's rows in key or index order",
 			Long:    "With plain tools: exec 3<>/dc/kv/TABLE/.dc/scan; echo 'prefix=a limit=10' >&3; cat <&3",
-			Example: "dcctl kv scan users --prefix a --limit 10",
+			Example: "dcctl kv scan users --prefix a --limit 10\ndcctl kv scan users --index age --from 18 --to 65",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &scanOpts{}
 				fs.StringVar(&o.from, "from", "", "start at this `key`")
@@ -47,6 +48,7 @@ func kvCommands() []*Command {
 				fs.BoolVar(&o.keys, "keys-only", false, "print keys without their values")
 				fs.BoolVar(&o.reverse, "reverse", false, "scan in descending key order")
 				fs.BoolVar(&o.skipDenied, "skip-denied", false, "skip rows that you may not read, instead of failing")
+				o.index.addFlags(fs)
 				return o
 			},
 			Run: func(_ context.Context, env *Env, opts any, args []string) error {
@@ -57,7 +59,7 @@ func kvCommands() []*Command {
 				if o.limit < 0 {
 					return usagef("--limit cannot be negative")
 				}
-				var q []string
+				q := []string(o.index)
 				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match} {
 					if strings.ContainsAny(v, strict.Space+`"`) {
 						v = strconv.Quote(v)
@@ -88,7 +90,7 @@ func kvCommands() []*Command {
 				return call(env, path, strings.NewReader(strings.Join(q, " ")+"\n"))
 			},
 		},
-		kvLoad(), kvDump(),
+		kvLoad(), kvDump(), kvIndex(), kvSearch(),
 		kvSplit(), kvMerge(), kvMove(), kvSpread(), kvTop(),
 	}
 }

@@ -14,9 +14,13 @@ import (
 )
 
 // control is a table's hidden directory.
-func control(s Store, t client.Descriptor) synth.Dir {
+func control(s Store, open *openRows, t client.Descriptor) synth.Dir {
 	k := key(t, "", true) + controlName
+	stat, _ := synth.Status(k+"/stat", status(s, t, indexLines))
+	_, statJSON := synth.Status(k+"/stat", status(s, t, indexObjects))
 	children := []synth.Named{
+		{Name: "stat", Node: stat},
+		{Name: "stat.json", Node: statJSON},
 		{Name: "at", Node: revisions{synth.Static(k + "//at"), s, t}}, // no row has an empty segment
 		{Name: "watch", Node: synth.Clone(k+"/watch", watchSpec(s, t))},
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", ctl(s, t))},
@@ -26,12 +30,19 @@ func control(s Store, t client.Descriptor) synth.Dir {
 		{Name: "scan", Node: synth.Clone(k+"/scan", scanSpec(s, t))},
 		{Name: "txn", Node: synth.Pipeline(k+"/txn", txnSpec(s, t))},
 	}
-	return synth.Static(k, append(children, synth.StatusFiles("stat", k+"/stat", func(ctx context.Context) ([]synth.Pair, error) {
+	return synth.Static(k, append(children, indexFiles(k, s, open, t)...)...)
+}
+
+// status returns the content of stat or stat.json, which differ in how they show indexes.
+func status(
+	s Store, t client.Descriptor, indexes func(client.KVStat) []synth.Pair,
+) func(context.Context) ([]synth.Pair, error) {
+	return func(ctx context.Context) ([]synth.Pair, error) {
 		st, err := s.TableStat(ctx, t)
 		if err != nil {
 			return nil, err
 		}
-		return append([]synth.Pair{
+		return slices.Concat([]synth.Pair{
 			{Key: "table", Value: t.Name},
 			{Key: "id", Value: t.ID},
 			{Key: "rows", Value: st.Rows},
@@ -43,8 +54,8 @@ func control(s Store, t client.Descriptor) synth.Dir {
 			{Key: "oldest", Value: uint64(st.Oldest)},
 			{Key: "created", Value: t.Created},
 			{Key: "changed", Value: st.ModTime},
-		}, safeguard.Stat(st.Safeguards, st.Bytes)...), nil
-	})...)...)
+		}, safeguard.Stat(st.Safeguards, st.Bytes), indexes(st)), nil
+	}
 }
 
 func ctl(s Store, t client.Descriptor) synth.CtlSpec {
@@ -55,7 +66,7 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 			ttl = st.TTL.String()
 		}
 		text := appendSettings(fmt.Appendf(nil, "ttl %s\nhistory %s\n", ttl, historyText(st)), st)
-		return safeguard.AppendSettings(text, st.Safeguards), err
+		return appendIndexes(safeguard.AppendSettings(text, st.Safeguards), st), err
 	}
 	attr := synth.Attr{Mode: 0o644, UID: t.UID, GID: t.GID}
 	owner := func(ctx context.Context) error { return ownerOnly(ctx, s, "kv.ctl", t) }
@@ -85,7 +96,7 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 			},
 		},
 		{Name: "history", Usage: "DURATION|none", Do: func(ctx context.Context, args []string) error { return setHistory(ctx, s, t, strings.Join(args, " ")) }},
-	}, rangeCommands(s, t), safeguard.Commands(safeguards(s), t, path, owner))
+	}, rangeCommands(s, t), indexCommands(s, t), safeguard.Commands(safeguards(s), t, path, owner))
 	return synth.CtlSpec{Path: path + "/.dc/ctl", AdminPath: path, Attr: attr, Settings: settings, Commands: commands}
 }
 

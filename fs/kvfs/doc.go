@@ -8,5 +8,7 @@
 // Names: a slash parts a key's segments; what a file name cannot hold (NUL, and the names ".", ".." and, in a table, ".dc") is
 // percent-escaped, as is a percent sign that would read as such an escape.
 //
+// Indexes: index.go has their lines in ctl and stat, index_dir.go is .dc/index, and search.go is .dc/search.
+//
 // It holds no state of the tables and does not cache, nor know which group has a row; the services behind [Store] decide everything.
 package kvfs

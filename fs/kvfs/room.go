@@ -258,7 +258,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return nil, err
 	}
 	if name == controlName && d.path == "" {
-		return control(d.store, t), nil
+		return control(d.store, d.open, t), nil
 	}
 	path := join(d.path, segmentOf(name))
 	r, err := d.store.Stat(client.WithShortLease(ctx), t, path)

@@ -14,7 +14,7 @@ import (
 
 // stream emits the rows, and if it is asked for and the limit was reached, a line that says how to go on.
 func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
-	if r.resume && r.At == 0 {
+	if r.resume && r.At == 0 && r.Index == "" {
 		if st, err := s.TableStat(ctx, t); err != nil {
 			return err
 		} else if st.History > 0 {
@@ -22,16 +22,19 @@ func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, 
 		}
 	}
 	var lines []byte
-	rows, last, format := uint64(0), "", formats[r.format]
+	rows, last, format := uint64(0), client.KVPair{}, formats[r.format]
 	err := r.rows(ctx, s, t, func(p client.KVPair) (err error) {
-		rows, last = rows+1, p.Key
+		rows, last = rows+1, p
 		if lines = format(lines, p, r.KeysOnly); len(lines) >= 64*dc.KiB || r.Match != "" { // the next match may be far
 			lines, err = lines[:0], emit(lines)
 		}
 		return err
 	})
 	if (err == nil || errors.Is(err, dc.Denied)) && r.resume && rows > 0 && rows == r.Limit {
-		words := "after=" + strconv.Quote(last)
+		words := "after=" + strconv.Quote(last.Key)
+		if r.Index != "" && r.Value == "" {
+			words = fmt.Sprintf("after-value=%q %s", last.Indexed.String(), words)
+		}
 		if r.At != 0 {
 			words = fmt.Sprintf("at=%d %s", uint64(r.At), words)
 		}

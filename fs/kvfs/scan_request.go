@@ -1,6 +1,7 @@
 package kvfs
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -8,12 +9,14 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
 	"missingos/srv/dc/strict"
 )
 
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
 # from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N resume keys-only reverse format=json|tsv|binary
 # range=START/END (bounds as in .dc/ranges); or just some rows: key=KEY key=KEY ...
+# index=NAME: in the order of an index, with value=VALUE, or with from=VALUE to=VALUE after-value=VALUE
 # skip-denied: skip rows that you may not read, instead of failing
 `
 
@@ -38,14 +41,24 @@ func parseScan(request []byte) (scanRequest, error) {
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume can only be used with format=json")
 	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= can only be combined with keys-only and format=")
+	case r.Index == "" && (r.Value != "" || r.AfterValue != ""):
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "value= and after-value= need index=NAME")
+	case r.Value != "" && (r.From != "" || r.To != "" || r.AfterValue != ""):
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "value= cannot be combined with from=, to= or after-value=")
+	case r.Index != "" && r.After != "" && r.Value == "" && r.AfterValue == "":
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "with index=, after= needs value= or after-value=")
 	}
 	return r, nil
 }
 
 func (r *scanRequest) options(resume bool) []strict.Option {
 	after := strict.String("after", "KEY", &r.After)
+	afterValue := strict.Value("after-value", "VALUE", func(value string) error {
+		r.AfterValue = jsonfield.Parse(value)
+		return nil
+	})
 	if resume { // the answer ends with an after= to add to the request, which may have one already
-		after = after.Repeatable()
+		after, afterValue = after.Repeatable(), afterValue.Repeatable()
 	}
 	return []strict.Option{
 		strict.String("from", "KEY", &r.From),
@@ -68,6 +81,17 @@ func (r *scanRequest) options(resume bool) []strict.Option {
 			r.keys = append(r.keys, value)
 			return nil
 		}).Repeatable(),
+		strict.Value("index", "NAME", func(value string) error {
+			if r.Index = value; value == "" {
+				return errors.New("expected the name of an index")
+			}
+			return nil
+		}),
+		strict.Value("value", "VALUE", func(value string) error {
+			r.Value = cmp.Or(value, `""`) // the empty string, not all values
+			return nil
+		}),
+		afterValue,
 		strict.Flag("resume", &r.resume),
 		strict.Flag("keys-only", &r.KeysOnly),
 		strict.Flag("reverse", &r.Reverse),

@@ -81,6 +81,7 @@ var controlFiles = []controlFile{
 	{"kv/NAME/.dc/load", owner, owner, "row\tvalue"},
 	{"kv/NAME/.dc/ranges", everybody, nobody, ""},
 	{"kv/NAME/.dc/scan", everybody, everybody, "limit=1"},
+	{"kv/NAME/.dc/search", everybody, everybody, "index=none word"},
 	{"kv/NAME/.dc/stat", everybody, nobody, ""},
 	{"kv/NAME/.dc/stat.json", everybody, nobody, ""},
 	{"kv/NAME/.dc/top", everybody, nobody, ""},
