@@ -151,6 +151,8 @@ var sections = []section{
 	{"data-quota", dataQuotas},
 	{"table-quota", tableQuotas},
 	{"search", searches},
+	{"index-put", indexPuts},
+	{"index-lookup", indexLookups},
 	{"floor", floor},
 	{"put", puts},
 	{"get", gets},
