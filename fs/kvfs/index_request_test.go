@@ -90,9 +90,7 @@ func FuzzParseSearch(f *testing.F) {
 }
 
 func TestIndexScansRefuseWordsThatWouldBeIgnored(t *testing.T) {
-	for _, bad := range []string{
-		"value=a", "value=", "after-value=a", "index=", "index=i value=a to=b", "index=i after=k", "index=i key=k",
-	} {
+	for _, bad := range []string{"after-value=a", "index=", "index=i value=a after-value=b", "index=i key=k"} {
 		if _, err := parseScan([]byte(bad)); !errors.Is(err, dc.Invalid) {
 			t.Errorf("%q: got %v, want EINVAL", bad, err)
 		}

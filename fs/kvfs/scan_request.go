@@ -41,12 +41,8 @@ func parseScan(request []byte) (scanRequest, error) {
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume can only be used with format=json")
 	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= can only be combined with keys-only and format=")
-	case r.Index == "" && (r.Value != "" || r.AfterValue != ""):
-		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "value= and after-value= need index=NAME")
-	case r.Value != "" && (r.From != "" || r.To != "" || r.AfterValue != ""):
-		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "value= cannot be combined with from=, to= or after-value=")
-	case r.Index != "" && r.After != "" && r.Value == "" && r.AfterValue == "":
-		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "with index=, after= needs value= or after-value=")
+	case r.AfterValue != "" && (r.Index == "" || r.Value != ""):
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "after-value= needs index=, and cannot be combined with value=")
 	}
 	return r, nil
 }
