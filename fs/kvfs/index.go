@@ -18,7 +18,7 @@ type indexStore interface {
 	Store
 	CreateIndex(ctx context.Context, t client.Descriptor, ix client.KVIndex) error
 	DropIndex(ctx context.Context, t client.Descriptor, name string) error
-	Indexes(ctx context.Context, t client.Descriptor) ([]client.KVIndex, error)
+	JSONIndexes(ctx context.Context, t client.Descriptor) ([]string, error)
 	Search(ctx context.Context, t client.Descriptor, s client.KVSearch) ([]client.KVHit, error)
 }
 

@@ -49,19 +49,8 @@ func (v indexView) scan(ctx context.Context, s client.KVScan, found func(client.
 // indexesDir is .dc/index. It has a directory for each JSON index.
 type indexesDir struct{ indexView }
 
-func (d indexesDir) names(ctx context.Context) (names []string, err error) {
-	indexes, err := d.store.Indexes(ctx, d.table)
-	for _, ix := range indexes {
-		if !ix.Text {
-			names = append(names, ix.Name)
-		}
-	}
-	slices.Sort(names)
-	return names, err
-}
-
 func (d indexesDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	names, err := d.names(ctx)
+	names, err := d.store.JSONIndexes(ctx, d.table)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +61,7 @@ func (d indexesDir) Lookup(ctx context.Context, name string) (synth.Node, error)
 }
 
 func (d indexesDir) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
-	names, err := d.names(ctx)
+	names, err := d.store.JSONIndexes(ctx, d.table)
 	for _, name := range names {
 		if name > after && len(list) < limit {
 			list = append(list, synth.DirEntry{Name: name, IsDir: true, Key: d.child(name).key})

@@ -59,6 +59,21 @@ func (k *KV) DropIndex(ctx context.Context, t Descriptor, name string) error {
 	return k.changeIndexes(ctx, t, &command.KVSetTable{Table: t.ID, DropIndex: new(sendable(name))})
 }
 
+// JSONIndexes returns the sorted names of a table's JSON indexes. Unlike TableStat it asks only the table's home.
+func (k *KV) JSONIndexes(ctx context.Context, t Descriptor) (names []string, _ error) {
+	ask := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVStatReply, error) {
+		return c.Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID})
+	}
+	reply, err := kvCall(ctx, k.c.Query, t.Group, ask)
+	for _, ix := range reply.GetIndexes() {
+		if !ix.Spec.Text {
+			names = append(names, ix.Spec.Name)
+		}
+	}
+	slices.Sort(names)
+	return names, k.named(ctx, t, err)
+}
+
 // sendable turns a name that protobuf would refuse into one that the service refuses, with a better message.
 func sendable(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
 
