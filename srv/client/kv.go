@@ -134,13 +134,14 @@ type KV struct {
 
 	leases *RowLeases // nil without UseLeases
 
-	mu     sync.Mutex
-	routes map[uint64]*kvRoutes // by table
+	mu        sync.Mutex
+	routes    map[uint64]*kvRoutes   // by table
+	preparers map[dc.GroupID]*Client // see carrier
 }
 
 // NewKV makes it.
 func NewKV(c *Client, m *Meta) *KV {
-	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}}
+	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}, preparers: map[dc.GroupID]*Client{}}
 	k.gets.send, k.puts.send, k.puts.changes = k.sendGets, k.sendPuts, true
 	return k
 }

@@ -201,9 +201,10 @@ func (k *KV) Groups(ctx context.Context, want int) (reply *dcpb.MetaGroupsReply,
 func (k *KV) Carry(ctx context.Context, g dc.GroupID, c *command.KVCommand) (*command.KVResult, error) {
 	ctx, cancel := context.WithTimeout(k.c.asDaemon(ctx), dc.OpTimeout)
 	defer cancel()
-	return kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
+	send := func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
 		return cc.Carry(ctx, &dcpb.KVCarryRequest{Header: h, Command: c})
-	})
+	}
+	return kvCall(ctx, k.carrier(g, c), g, send)
 }
 
 // Survey gives all ranges of a table, in order.

@@ -130,12 +130,27 @@ func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err erro
 			return table, err
 		}
 	}
-	if c.SizeVT() > maxDecideBytes {
+	if pruneVotes(c.Parts); c.SizeVT() > maxDecideBytes {
 		return 0, dc.Errorf(dc.TooLarge, opTxn, "",
 			"the request and the values that both its branches get exceed %d MiB (MaxCommandBytes)",
 			dc.MaxCommandBytes/dc.MiB)
 	}
 	return 0, nil
+}
+
+// pruneVotes drops the results of a branch that cannot be chosen any more.
+func pruneVotes(parts []*command.KVPart) {
+	failed := slices.ContainsFunc(parts, func(p *command.KVPart) bool { return p.Vote != nil && p.Vote.Then == nil })
+	open := slices.ContainsFunc(parts, func(p *command.KVPart) bool { return len(p.Txn.Conditions) > 0 })
+	for _, p := range parts {
+		switch {
+		case p.Vote == nil:
+		case failed:
+			p.Vote.Then = nil
+		case !open:
+			p.Vote.Otherwise = nil
+		}
+	}
 }
 
 // prepareIn replaces some parts of the decision by the votes of their group.

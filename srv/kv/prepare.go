@@ -39,7 +39,7 @@ func (s *Service) carryCommit(ctx context.Context, h *dcpb.Header, c *command.KV
 	case c.GetResolve() != nil:
 		return t.resolve(ctx, c.GetResolve().Ids)
 	case c.GetFinish() != nil:
-		return s.propose(ctx, t.r, rpc.RequestID(h), c.GetFinish())
+		return t.do(ctx, c.GetFinish())
 	}
 	return t.prepare(ctx, h, proto.CloneOf(c.GetPrepare()))
 }

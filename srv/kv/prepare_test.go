@@ -9,11 +9,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/storage/command"
+	machine "missingos/storage/machine/kv"
 )
 
 // separateRows puts the rows a, m and z into one group each. That of z coordinates.
@@ -200,5 +202,50 @@ func TestATransactionRevokesLeasesAndChecksFencesInEachGroup(t *testing.T) {
 			s.Errorf("under a token that a participant knows to be old: %v", err)
 		}
 		s.settledAt("2")
+	})
+}
+
+func TestOnlyTheChosenBranchCountsTowardsTheSizeOfADecision(t *testing.T) {
+	inWorld(t, 3, func(s spread) {
+		s.separateRows()
+		large := strings.Repeat("x", dc.MaxValueBytes)
+		s.must(s.put("a", large), s.put("z", large))
+		gets := []client.KVAction{{Key: "a", Get: true}, {Key: "z", Get: true}}
+		for _, holds := range []bool{true, false} {
+			x := client.KVTxn{If: []client.KVCondition{{Key: "m", Present: !holds}}, Then: gets, Else: gets}
+			res, err := s.Txn(s.ctx, s.table, x)
+			if s.must(err); res.Succeeded != holds || string(res.Reads[0].Value) != large {
+				s.Errorf("succeeded is %v, want %v; got %d bytes", res.Succeeded, holds, len(res.Reads[0].Value))
+			}
+		}
+	})
+}
+
+func TestTheCommitProtocolGoesOnWhileANodeIsOutOfRequestIDs(t *testing.T) {
+	inWorld(t, 1, func(s spread) {
+		s.w.Latency = 0
+		part := &command.KVPart{Group: uint64(home), Txn: &command.KVTxn{
+			Table: s.table.ID, Conditions: []*command.KVCondition{{Key: []byte("a")}},
+		}}
+		carry := func(op command.Message) {
+			_, err := s.Carry(s.ctx, home, machine.Command(machine.Version, op))
+			s.must(err)
+		}
+		lock := func(id string) {
+			carry(&command.KVPrepare{Id: []byte(id), Coordinator: uint64(home), Parts: []*command.KVPart{part}})
+		}
+		lock("1")
+		began, waiting := time.Now(), make(chan error)
+		go func() { waiting <- s.increment("a") }()
+		synctest.Wait()
+		for range dc.MaxInFlightPerClient - 1 {
+			s.must(s.increment("b"))
+		}
+		part.Txn.Conditions[0].Key = []byte("c")
+		lock("2")
+		carry(&command.KVFinish{Outcomes: []*command.KVOutcome{{Id: []byte("1")}}})
+		if s.must(<-waiting); time.Since(began) > 0 { // virtual time
+			s.Error("the row was freed only by a timer")
+		}
 	})
 }

@@ -38,13 +38,26 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 // step is the tracker's Step. Only who may write a row can hold up its readers.
 func (s *Service) step(ctx context.Context, h *dcpb.Header, c *command.KVPut, id uint64) (done func(), err error) {
 	if id != 0 && untrusted(h) {
-		if err := s.checkChange(ctx, "kv.put", h, c); errors.Is(err, dc.WrongEpoch) {
+		if err := s.checkStep(ctx, h, c); errors.Is(err, dc.WrongEpoch) {
 			return func() {}, nil // see proposeFor
 		} else if err != nil {
 			return nil, err
 		}
 	}
 	return s.replacements.Step(ctx, rowKey(c.Table, c.Key), id)
+}
+
+// checkStep waits for a row that a transaction has locked. The put will wait too, and must not succeed unrecorded.
+func (s *Service) checkStep(ctx context.Context, h *dcpb.Header, c *command.KVPut) error {
+	if err := s.checkChange(ctx, "kv.put", h, c); !errors.Is(err, dc.WrongEpoch) {
+		return err
+	}
+	release, err := s.holdRows(ctx, dc.GroupID(h.GetGroup()), namedBy(c))
+	if err != nil {
+		return err
+	}
+	defer release()
+	return s.checkChange(ctx, "kv.put", h, c)
 }
 
 // awaitWriters calls read, a method of the tracker, once writers have had time to find a new leader.
