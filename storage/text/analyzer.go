@@ -36,10 +36,28 @@ var stemmers = map[string]func(*snowballstem.Env) bool{
 	"italian":    italian.Stem,
 	"norwegian":  norwegian.Stem,
 	"porter":     porter.Stem,
-	"portuguese": portuguese.Stem,
+	"portuguese": withAccents(portuguese.Stem, "ção", "ções", "ência", "ências"),
 	"russian":    russian.Stem,
-	"spanish":    spanish.Stem,
+	"spanish":    withAccents(spanish.Stem, "ción", "logía", "logías"),
 	"swedish":    swedish.Stem,
+}
+
+// withAccents restores the accents of common endings for a stemmer that does not know them without.
+func withAccents(stem func(*snowballstem.Env) bool, endings ...string) func(*snowballstem.Env) bool {
+	var folded []string
+	for _, ending := range endings {
+		folded = append(folded, fold(ending))
+	}
+	return func(env *snowballstem.Env) bool {
+		for i, ending := range endings {
+			if start, ok := strings.CutSuffix(env.Current(), folded[i]); ok {
+				env.SetCurrent(start + ending)
+			}
+		}
+		ok := stem(env)
+		env.SetCurrent(fold(env.Current()))
+		return ok
+	}
 }
 
 // An Analyzer turns words into terms. The zero value folds case and accents and does not stem. It is safe for
@@ -77,6 +95,9 @@ func (a Analyzer) term(word string) string {
 	return term
 }
 
+// unstroke folds letters that Unicode does not decompose.
+var unstroke = strings.NewReplacer("ł", "l", "ø", "o", "đ", "d", "ħ", "h", "ı", "i")
+
 // fold removes case, and the accents of Latin and Greek letters. In other scripts a mark makes a different letter.
 func fold(word string) string {
 	if utf8.RuneCountInString(word) == len(word) {
@@ -90,7 +111,7 @@ func fold(word string) string {
 			return -1
 		}
 		return r
-	}, norm.NFD.String(cases.Fold().String(word))))
+	}, unstroke.Replace(norm.NFD.String(cases.Fold().String(word)))))
 }
 
 // A class is the part that a character plays in a word.

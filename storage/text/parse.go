@@ -52,6 +52,9 @@ func Parse(a Analyzer, query string) (*Query, error) {
 		return nil, dc.Errorf(dc.TooLarge, op, "", "a query of %d bytes exceeds the limit of %d (MaxSearchQueryBytes)",
 			len(query), dc.MaxSearchQueryBytes)
 	}
+	if !strings.Contains(query, `"`) {
+		query = straightQuotes.Replace(query)
+	}
 	p := parser{analyzer: a, text: strings.TrimRightFunc(query, isSpace)}
 	for i, r := range p.text {
 		if r == utf8.RuneError && !strings.HasPrefix(p.text[i:], string(utf8.RuneError)) {
@@ -69,6 +72,9 @@ func Parse(a Analyzer, query string) (*Query, error) {
 	return &Query{root, p.phrases}, nil
 }
 
+// straightQuotes undoes what a word processor does to a phrase.
+var straightQuotes = strings.NewReplacer("“", `"`, "”", `"`, "„", `"`)
+
 type parser struct {
 	analyzer     Analyzer
 	text         string
@@ -81,7 +87,7 @@ type parser struct {
 
 func (p *parser) fail(kind dc.Kind, at int, format string, args ...any) {
 	if p.err == nil {
-		p.err = dc.Errorf(kind, op, "", "invalid query at position %d: %s",
+		p.err = dc.Errorf(kind, op, "", "query at position %d: %s",
 			utf8.RuneCountInString(p.text[:at])+1, fmt.Sprintf(format, args...))
 	}
 	p.token, p.at = "", len(p.text)
@@ -174,6 +180,8 @@ func (p *parser) operand() *expression {
 		p.fail(dc.Invalid, p.at, misplacedStar)
 	case p.token[0] == '-': // elsewhere this excludes a word, so searching for the word would mislead
 		p.fail(dc.Invalid, p.at, `"-" is not an operator: use NOT, or put the text in quotes`)
+	case p.token[0] != '"' && strings.Contains(p.token, "|"):
+		p.fail(dc.Invalid, p.at+strings.Index(p.token, "|"), `"|" is not an operator: use OR`)
 	case !p.atOperand():
 		p.fail(dc.Invalid, p.at, "expected a word, found %q", p.token)
 	case p.token == "(":

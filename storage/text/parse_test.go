@@ -18,6 +18,10 @@ var analyzed = []struct{ language, text, want string }{
 	{"", strings.Repeat("한", 50), strings.Repeat("한", dc.MaxSearchWordBytes/3)},
 	{"english", "Running runs connections", "run run connect"},
 	{"porter", "s ponies", "s poni"},
+	{"", "Łódź Søren", "lodz soren"},
+	{"spanish", "información informacion informaciones canción canciones", "inform inform inform cancion cancion"},
+	{"portuguese", "informação informacao informações", "inform inform inform"},
+	{"french", "qualité qualités mangé manger", "qualit qualit mang mang"},
 	{"german", "Häuser Haus", "haus haus"},
 	{"russian", "книги книгой", "книг книг"},
 }
@@ -69,6 +73,7 @@ var parsed = map[string]string{
 	"\ufeffCafé\r\n":        "cafe",
 	"a OR b AND c NOT d e":  "(a OR (b AND (c NOT (d AND e))))",
 	"a AND NOT b NOT c":     "((a NOT b) NOT c)",
+	"“a b” c":               "(a_b AND c)",
 	"(a OR b*)c":            "((a OR b*) AND c)",
 	`a or "NOT"`:            "((a AND or) AND not)",
 	`fmt.Print* "a ""b"""*`: "(fmt_print* AND a_b*)",
@@ -96,7 +101,8 @@ func TestBadQueries(t *testing.T) {
 			"*a":          `position 1: "*"`,
 			"a*b":         `position 2: "*"`,
 			"a -b":        "position 3: \"-\" is not an operator",
-			"a || b":      `position 3: "||" has no letters`,
+			"a|b":         `position 2: "|" is not an operator`,
+			"a && b":      `position 3: "&&" has no letters`,
 			"caf\xe9":     "position 4: invalid UTF-8",
 		},
 		dc.TooLarge: {
