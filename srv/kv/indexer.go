@@ -23,7 +23,7 @@ const (
 	updateBytes  = 1 * dc.MiB             // of values, after which an update takes no more rows
 	updateKeys   = 8192                   // taken from the queue by one update, with repeated ones
 	compactSteps = 8                      // between two updates
-	paceLag      = 500 * time.Millisecond // above which loads and moves wait for the indexer
+	paceLag      = 500 * time.Millisecond // above which bulk writes wait for the indexer
 	paceWait     = time.Second            // for each of their commands, at most
 )
 
@@ -53,7 +53,7 @@ func (s textSource) document(key []byte, row *command.KVRow) text.Document {
 }
 
 // indexText advances each text index of a table by one update and a few steps of compaction.
-func (t *term) indexText(ctx context.Context, table uint64) (againMs int64, err error) {
+func (t *term) indexText(ctx context.Context, table uint64) (_ int64, err error) {
 	var names []string
 	err = t.local(table, func(_ kv.Rows, open *kv.Table) {
 		for _, x := range open.Texts() {
@@ -62,19 +62,19 @@ func (t *term) indexText(ctx context.Context, table uint64) (againMs int64, err 
 	})
 	for _, name := range names {
 		more, failure := t.stepText(ctx, table, name, planUpdate)
-		compacting := true
-		for i := 0; i < compactSteps && compacting && failure == nil; i++ {
+		compacting := failure == nil
+		for i := 0; i < compactSteps && compacting; i++ {
 			compacting, failure = t.stepText(ctx, table, name, planCompaction)
 		}
-		if more || compacting {
-			againMs = t.r.Clock()
-		}
 		if errors.Is(failure, dc.Conflict) || errors.Is(failure, dc.NotFound) { // a late proposal or a drop came first
-			againMs, failure = t.r.Clock(), nil
+			more, failure = true, nil
+		}
+		if more || compacting { // at once, even if another step has failed
+			t.texts.add(table, 0)
 		}
 		err = cmp.Or(err, failure)
 	}
-	return againMs, err
+	return 0, err
 }
 
 // A textPlan is one step of the indexer.
@@ -82,6 +82,7 @@ type textPlan struct {
 	batches []text.Batch
 	taken   uint64 // keys that the last batch takes from the queue
 	more    bool   // another step of this kind is due
+	urgent  bool   // it may use the reserve of a full disk, because it frees space or searches wait for it
 }
 
 // stepText computes a step from this replica's state and proposes it.
@@ -99,7 +100,7 @@ func (t *term) stepText(
 	if err != nil {
 		return false, err
 	}
-	if p.taken > 0 && !x.Building() { // searches wait for it, also after rows were removed from a full disk
+	if p.urgent {
 		ctx = replica.Freeing(ctx)
 	}
 	for i, batch := range p.batches {
@@ -139,7 +140,7 @@ func planUpdate(rd kv.Rows, x kv.TextIndex) (p textPlan, _ error) {
 		}
 		p.taken++
 	}
-	p.more = p.taken < x.Pending()
+	p.more, p.urgent = p.taken < x.Pending(), !x.Building()
 	p.batches, err = text.Update(x, source.analyzer, docs)
 	return p, err
 }
@@ -149,7 +150,9 @@ func planCompaction(_ kv.Rows, x kv.TextIndex) (textPlan, error) {
 	if batch == nil {
 		return textPlan{}, err
 	}
-	return textPlan{batches: []text.Batch{batch}, more: true}, err
+	pages := batch[:len(batch)-1] // the last write is the manifest
+	grows := slices.ContainsFunc(pages, func(w text.Write) bool { return len(w.Value) > 0 })
+	return textPlan{batches: []text.Batch{batch}, more: true, urgent: !grows}, err
 }
 
 // awaitText starts the indexer and waits, for at most limit, until no text index of a table is behind.
@@ -173,9 +176,10 @@ func (t *term) awaitText(ctx context.Context, table uint64, limit time.Duration,
 	}
 }
 
-// paceBulk delays a load, or the first copy of a moving range, which can bring rows faster than they are indexed.
-func (s *Service) paceBulk(ctx context.Context, h *dcpb.Header, table uint64) {
-	if t := s.leaders.Of(dc.GroupID(h.GetGroup())); t != nil {
+// paceBulk delays a command that can change rows faster than they are indexed: a load, a batch of transactions, or a
+// part of a move. Puts are not delayed, because readers would then give up waiting for a replacement.
+func (s *Service) paceBulk(ctx context.Context, g dc.GroupID, table uint64) {
+	if t := s.leaders.Of(g); t != nil {
 		nowMs := t.r.Clock()
 		t.awaitText(ctx, table, paceWait, func(x kv.TextIndex) bool {
 			return !x.Building() && x.LagMs(nowMs) > paceLag.Milliseconds()

@@ -61,7 +61,7 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 		return s.carryCommit(ctx, r.Header, c)
 	case c.GetMoveStep().GetMove() != nil && c.GetMoveStep().Step >= command.KVMoveStep_ARRIVE && c.GetMoveStep().Step <= command.KVMoveStep_DISCARD:
 		if c.GetMoveStep().First {
-			s.paceBulk(ctx, r.Header, c.GetMoveStep().Move.Table)
+			s.paceBulk(ctx, rep.Group(), c.GetMoveStep().Move.Table)
 		}
 		return s.propose(ctx, rep, id, c.GetMoveStep())
 	}

@@ -280,7 +280,7 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 
 // Load puts many rows in one command.
 func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChangeReply, error) {
-	s.paceBulk(ctx, r.Header, r.Table)
+	s.paceBulk(ctx, dc.GroupID(r.Header.GetGroup()), r.Table)
 	if err := s.cfg.Packs(); err != nil && len(r.Pairs) > 0 { // the client has it from a node whose map is newer, and tries again
 		return nil, dc.Errorf(dc.Unavailable, "kv.load", "", "%v", err)
 	}

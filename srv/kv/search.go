@@ -87,17 +87,27 @@ func (t *term) trySearch(ctx context.Context, q *search) error {
 		if q.reply.Behind = !q.index.Reached(q.reply.Position); q.reply.Behind {
 			return nil
 		}
-		matches, err := text.Evaluate(ctx, q.index, q.query)
-		if err != nil {
-			return err
+		select {
+		case t.evaluating <- struct{}{}:
+			defer func() { <-t.evaluating }()
+			return q.evaluate(ctx)
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		if r.Limit > 0 {
-			return q.collect(ctx, matches)
-		}
-		own := matches.Stats()
-		q.reply.Stats = &dcpb.KVSearchStats{Documents: own.Documents, Words: own.Words, Hits: own.Hits}
-		return nil
 	})
+}
+
+func (q *search) evaluate(ctx context.Context) error {
+	matches, err := text.Evaluate(ctx, q.index, q.query)
+	if err != nil {
+		return err
+	}
+	if q.request.Limit > 0 {
+		return q.collect(ctx, matches)
+	}
+	own := matches.Stats()
+	q.reply.Stats = &dcpb.KVSearchStats{Documents: own.Documents, Words: own.Words, Hits: own.Hits}
+	return nil
 }
 
 // open checks the request against a view.

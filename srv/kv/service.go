@@ -3,6 +3,7 @@ package kv
 import (
 	"context"
 	"log/slog"
+	"runtime"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -64,6 +65,7 @@ type Service struct {
 	replacements replace.Tracker
 	handovers    replace.Handovers
 	shortLeases  shortlease.Table
+	evaluating   chan struct{} // one token for each search that holds its matches in memory
 
 	leaders replica.Leaders[term]
 
@@ -83,7 +85,8 @@ func New(cfg Config) *Service {
 			*allowed = func() error { return nil }
 		}
 	}
-	return &Service{cfg: cfg, news: map[uint64]chan struct{}{}}
+	evaluating := make(chan struct{}, runtime.GOMAXPROCS(0))
+	return &Service{cfg: cfg, evaluating: evaluating, news: map[uint64]chan struct{}{}}
 }
 
 // cacheBytes is for the hot rows of a group; with less than 8 MiB the bounds of a table with many ranges would not be kept.

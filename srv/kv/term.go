@@ -293,6 +293,7 @@ func (t *term) sweep(ctx context.Context, table uint64) (int64, error) {
 
 // purge removes some records of a range that has left.
 func (t *term) purge(ctx context.Context, table uint64) (int64, error) {
+	t.paceBulk(ctx, t.r.Group(), table)
 	c, left := &command.KVPurge{Table: table}, false
 	if err := t.local(table, func(_ kv.Rows, open *kv.Table) { c.Start, left = open.Left() }); err != nil || !left {
 		return 0, err

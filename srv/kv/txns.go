@@ -33,6 +33,9 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 		return nil, err
 	}
 	c := &command.KVTxns{Table: r.Table, Txns: r.Txns, Owner: owner(who, 0o644), Caller: callerOf(r.Header, perm)}
+	if len(r.Txns) > 1 && !r.ReadOnly {
+		s.paceBulk(ctx, rep.Group(), r.Table)
+	}
 	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxns(c))
 	if err != nil {
 		return nil, err
