@@ -154,7 +154,7 @@ const (
 	MaxKVIndexNameBytes = 64
 	MaxKVIndexValues    = 256 // distinct values of one row in a JSON index; a row with more is left out
 	KVIndexStringBytes  = KiB // of a string that count for its order in an index, and the most digits of a number
-	// MaxKVIndexWriteBytes bounds the index entries that one command writes or removes.
+	// MaxKVIndexWriteBytes bounds the index entries for the arrays that one transaction, rename or load changes.
 	MaxKVIndexWriteBytes = 64 * MiB
 )
 

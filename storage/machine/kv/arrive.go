@@ -196,7 +196,10 @@ func (s *stage) purge(c *command.KVPurge) error {
 		}
 	}
 	for _, rec := range gone {
-		s.file(g, rec, false)
+		if s.file(g, rec, false); s.entryBytes >= buildBytes {
+			cursor = rec.Key
+			break
+		}
 	}
 	if s.amend(g); cursor != nil {
 		g.Cursor = cursor

@@ -109,7 +109,8 @@ func (a applier) expire() (*command.KVResult, error) {
 		a.tx.Delete(k)
 		s.expireRow(key)
 		s.flush()
-		if res.Revision, undoBytes = s.state.Revision, undoBytes+s.undoBytes; undoBytes > dc.MaxKVUndoBytes {
+		res.Revision, undoBytes = s.state.Revision, undoBytes+s.undoBytes+s.entryBytes
+		if undoBytes > dc.MaxKVUndoBytes {
 			res.More = true
 			break
 		}

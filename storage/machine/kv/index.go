@@ -190,11 +190,12 @@ func (s *stage) buildIndex(ix *command.KVIndex) {
 	more, size := false, 0
 	span := storage.Span{Start: tablePrefix(s.id), End: append(bytes.Clone(ix.Last), 0)}
 	for k, v := range walk(s.tx, []storage.Span{span}, ix.Cursor) {
-		if more = len(page) == buildRows || size >= buildBytes; more {
+		if more = len(page) == buildRows || size+s.entryBytes >= buildBytes; more {
 			break
 		}
-		page = append(page, stagedRow{stored: bytes.Clone(k), row: decodeRow(bytes.Clone(v))})
-		size += len(k) + len(v)
+		r := stagedRow{stored: bytes.Clone(k), row: decodeRow(bytes.Clone(v))}
+		page, size = append(page, r), size+len(k)+len(v)
+		s.weighEntries(k, r.row)
 	}
 	for _, r := range page {
 		if ix.Cursor = r.stored; !r.row.Dir {
@@ -254,6 +255,7 @@ func (s *stage) indexRecord(rec *command.KVRecord, before []byte, was bool) {
 	var old, now *command.KVRow
 	if was {
 		old = decodeRow(before)
+		s.weighEntries(rec.Key, old)
 	}
 	if !rec.Gone {
 		now = decodeRow(rec.Value)

@@ -1,8 +1,10 @@
 package kv
 
 import (
+	"bytes"
 	"slices"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
 	"missingos/storage/command"
 	"missingos/storage/tuple"
@@ -61,4 +63,26 @@ func (s *stage) updateEntries(ix *command.KVIndex, stored []byte, old, now *comm
 			s.tx.Set(entryKey(s.id, ix.Spec.Id, v, stored), nil)
 		}
 	}
+}
+
+// entryOverheadBytes is what an entry counts for beside its row's key.
+const entryOverheadBytes = 64
+
+// weighEntries adds the entries of a row with arrays to s.entryBytes. Each repeats the row's key, so they can be far
+// larger than the command. Those of one change never reach dc.MaxKVIndexWriteBytes.
+func (s *stage) weighEntries(key []byte, row *command.KVRow) {
+	for _, ix := range s.Record.Indexes {
+		if !ix.Spec.Text && bytes.IndexByte(row.GetValue(), '[') >= 0 {
+			s.entryBytes += max(0, len(s.indexValues(ix, row))-1) * (len(key) + entryOverheadBytes)
+		}
+	}
+}
+
+func (s *stage) checkEntries(op string) error {
+	if s.entryBytes <= dc.MaxKVIndexWriteBytes {
+		return nil
+	}
+	return dc.Errorf(dc.TooLarge, op, "",
+		"the arrays in these rows need more than %d MiB of index entries (MaxKVIndexWriteBytes); change fewer at once",
+		dc.MaxKVIndexWriteBytes/dc.MiB)
 }

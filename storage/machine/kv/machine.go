@@ -89,8 +89,6 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.staged("kv.load", op.Load.Table, func(s *stage) (*command.KVResult, error) { return s.load(op.Load) })
 	case *command.KVCommand_SetTable:
 		return a.staged("kv.ctl", op.SetTable.Table, func(s *stage) (*command.KVResult, error) { return s.setTable(op.SetTable) })
-	case *command.KVCommand_IndexStep:
-		return a.amending("kv.index", op.IndexStep.Table, (*stage).indexStep)
 	case *command.KVCommand_Expire:
 		return a.expire()
 	case *command.KVCommand_Drop:
@@ -132,6 +130,8 @@ func (a applier) apply012(c *command.KVCommand) (*command.KVResult, error) {
 	switch op := c.Op.(type) {
 	case *command.KVCommand_UniqueStep:
 		return a.amending("kv.index", op.UniqueStep.Table, func(s *stage) error { return s.uniqueStep(op.UniqueStep) })
+	case *command.KVCommand_IndexStep:
+		return a.amending("kv.index", op.IndexStep.Table, (*stage).indexStep)
 	case *command.KVCommand_Prepare:
 		return a.prepare(op.Prepare), nil
 	case *command.KVCommand_Decide:
@@ -233,7 +233,7 @@ func (s *stage) puts(c *command.KVPuts) *command.KVResult {
 	written, refused := 0, &command.KVRow{}
 	s.spare = make([]command.KVRow, len(c.Puts))
 	for i, p := range c.Puts {
-		if res.Rows[i] = refused; max(s.undoBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
+		if res.Rows[i] = refused; max(s.undoBytes, s.entryBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
 			continue
 		}
 		if row, err := s.put(p); err == nil {

@@ -26,6 +26,9 @@ func (s *stage) checkQuota(op string, key []byte, growthBytes int) error {
 
 // checkStaged refuses what was staged since the table had beforeBytes.
 func (s *stage) checkStaged(op string, beforeBytes uint64) error {
+	if err := s.checkEntries(op); err != nil {
+		return err
+	}
 	return s.checkGrowth(op, nil, beforeBytes, int(s.Record.Bytes-beforeBytes))
 }
 

@@ -21,6 +21,8 @@ type Resized struct {
 type stage struct {
 	*Table
 	applier
+	entryBytes int // see weighEntries
+
 	state     *command.KVState
 	changed   bool // a revision is taken for the staged rows
 	written   bool // rows were: the table's time moves
@@ -122,6 +124,8 @@ func (a applier) revisionAfter(state *command.KVState) uint64 {
 func (s *stage) set(key []byte, r *command.KVRow) {
 	old := s.row(key)
 	s.lastRow.row = r
+	s.weighEntries(key, old)
+	s.weighEntries(key, r)
 	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
 	if s.Record.HistoryMs > 0 || s.Record.Versions > 1 {
 		s.undoBytes += len(old.GetValue())

@@ -51,14 +51,14 @@ func (a applier) txns(c *command.KVTxns) (*command.KVResult, error) {
 
 // measuredTxn stages a transaction, and tells how much it writes.
 func (s *stage) measuredTxn(x *command.KVTxn) (res *command.KVResult, writtenBytes int, err error) {
-	s.undoBytes = 0
+	s.undoBytes, s.entryBytes = 0, 0
 	if res, err = s.txn(x); err == nil {
 		res.Revision = s.state.Revision
 	}
 	for _, staged := range s.rows.all {
 		writtenBytes += len(staged.row.GetValue())
 	}
-	return res, writtenBytes + s.undoBytes, err
+	return res, writtenBytes + s.undoBytes + s.entryBytes, err
 }
 
 // ReadTxns answers a batch from a view, as applying it would. A transaction that writes a row is dc.Invalid.
