@@ -155,6 +155,24 @@ func TestOneOfManyWritersGetsAUniqueValue(t *testing.T) {
 	})
 }
 
+func TestTheUniqueValueOfABusyRowIsRefused(t *testing.T) {
+	withUniqueN(t, func(s spread) {
+		s.must(s.setN("a=1"))
+		work, stop := context.WithCancel(s.ctx)
+		var wg sync.WaitGroup
+		for range 3 {
+			wg.Go(func() {
+				for work.Err() == nil && s.setN("a=1 z=2") == nil {
+				}
+			})
+		}
+		time.Sleep(50 * time.Millisecond)
+		s.wantDuplicate(s.setN("b=1"), s.setN("i=1"))
+		stop()
+		wg.Wait()
+	})
+}
+
 func TestAHalfWrittenRowKeepsItsUniqueValue(t *testing.T) {
 	withUniqueN(t, func(s spread) {
 		s.must(s.setN("a=1"), s.put("a", `{"n"`))

@@ -323,21 +323,7 @@ func TestRangesMoveWhileNodesAreKilled(t *testing.T) {
 		t.Skip("runs a cluster for many seconds")
 	}
 	s, ctx := seated(t), t.Context()
-	on := func(n int) *client.KV {
-		if p := s.of[n%3].Load(); p != nil {
-			return p.kv
-		}
-		return nil
-	}
-	r := &restless{t: t, on: on, table: s.table, pause: 40 * time.Millisecond}
-	await(t, "three kv groups", func() bool {
-		whole, _ := on(0).Groups(ctx, 3)
-		r.groups = nil
-		for _, g := range whole.GetGroups() {
-			r.groups = append(r.groups, dc.GroupID(g))
-		}
-		return len(r.groups) == 3
-	})
+	r := s.restless()
 	r.prepare(ctx)
 	load := s.load()
 	load.Locker, load.Duration = func(int) Locker { return nil }, load.Duration+4*time.Second
@@ -354,10 +340,31 @@ func TestRangesMoveWhileNodesAreKilled(t *testing.T) {
 	defer cancel()
 	await(t, "the last rename", func() bool {
 		if r.token.Load() > r.renames.Load() {
-			r.rename(ctx, on(0))
+			r.rename(ctx, r.on(0))
 		}
 		return r.token.Load() == r.renames.Load()
 	})
 	r.check(ctx, 1)
 	rows.Check(t, Rows, minRowAnswers)
+}
+
+// restless waits for three kv groups.
+func (s *seats) restless() *restless {
+	t, ctx := s.t, s.t.Context()
+	on := func(n int) *client.KV {
+		if p := s.of[n%3].Load(); p != nil {
+			return p.kv
+		}
+		return nil
+	}
+	r := &restless{t: t, on: on, table: s.table, pause: 40 * time.Millisecond}
+	await(t, "three kv groups", func() bool {
+		whole, _ := on(0).Groups(ctx, 3)
+		r.groups = nil
+		for _, g := range whole.GetGroups() {
+			r.groups = append(r.groups, dc.GroupID(g))
+		}
+		return len(r.groups) == 3
+	})
+	return r
 }

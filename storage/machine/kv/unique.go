@@ -71,6 +71,9 @@ func (s *stage) checkUniquePut(op string, key, value []byte, old *command.KVRow)
 		return nil
 	}
 	row := stagedRow{stored: rowKey(s.id, key), row: &command.KVRow{Value: value}, old: old}
+	if slices.ContainsFunc(s.Record.Indexes, Unverified) && jsonfield.Unfinished(value) {
+		row.row, row.old = old, nil // a duplicate could not be put back, so its replacement must not begin
+	}
 	return s.checkUnique(op, &stagedRows{all: []stagedRow{row}})
 }
 
@@ -87,8 +90,7 @@ func (s *stage) checkUnique(op string, rows *stagedRows) error {
 		before := s.uniqueValues(r.old)
 		for _, value := range s.uniqueValues(r.row) {
 			// A value that stays counts as new if another part of the transaction relies on its being given up.
-			_, stays := slices.BinarySearchFunc(before, value, bytes.Compare)
-			gains := !stays || len(s.scope.rewritten) > 0
+			gains := !hasValue(before, value) || len(s.scope.rewritten) > 0
 			if otherGains, twice := gained[string(value)]; twice && (gains || otherGains) {
 				return s.duplicate(op, r.stored, value)
 			}
@@ -130,6 +132,11 @@ func (t *Table) uniqueValues(row *command.KVRow) (values [][]byte) {
 	}
 	slices.SortFunc(values, bytes.Compare)
 	return values
+}
+
+func hasValue(sorted [][]byte, value []byte) bool {
+	_, has := slices.BinarySearchFunc(sorted, value, bytes.Compare)
+	return has
 }
 
 func (s *stage) checkOwnGroup(op string, gainer, value []byte, changed *stagedRows) error {

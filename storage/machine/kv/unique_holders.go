@@ -43,7 +43,7 @@ func (t *Table) holders(value []byte, clockMs int64) iter.Seq[holder] {
 	return func(yield func(holder) bool) {
 		for _, stored := range entriesIn(t.r, keysUnder(value)) {
 			key := pathOf(stored)
-			if t.RangeAt(t.Route(key)).Readable() && !yield(holder{stored, nil, t.notLent("", key) != nil}) {
+			if t.RangeAt(t.Route(key)).Readable() && !yield(holder{stored, nil, t.mayLose(key, value)}) {
 				return
 			}
 		}
@@ -61,6 +61,25 @@ func (t *Table) holders(value []byte, clockMs int64) iter.Seq[holder] {
 			}
 		}
 	}
+}
+
+// mayLose tells whether an unfinished rename or transaction may take a value from a row. A lock alone does not count,
+// because a busy row is never seen unlocked.
+func (t *Table) mayLose(key, value []byte) bool {
+	if t.notLocked("", key) == nil {
+		return t.notLent("", key) != nil
+	}
+	c := &command.KVPrepare{}
+	load(t.r, preparedKey(LockedBy(t.r, t.id, key)), c)
+	for _, p := range c.Parts {
+		for _, a := range slices.Concat(p.Txn.Then, p.Txn.Otherwise) {
+			writes := p.Txn.Table == t.id && !a.GetGet() && bytes.Equal(a.Key, key)
+			if writes && !hasValue(t.uniqueValues(&command.KVRow{Value: a.GetPut()}), value) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // maxHolders is how many holders of one value a group names. There are more only before the index is verified.
