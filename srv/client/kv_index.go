@@ -98,7 +98,8 @@ func indexStats(home *dcpb.KVStatReply, said map[dc.GroupID]*dcpb.KVStatReply) (
 				continue
 			}
 			info := &dcpb.KVIndexInfo{Building: true} // of a group that has not been told yet
-			if i := slices.IndexFunc(r.Indexes, func(x *dcpb.KVIndexInfo) bool { return x.Spec.Id == spec.Id }); i >= 0 {
+			i := slices.IndexFunc(r.Indexes, func(x *dcpb.KVIndexInfo) bool { return x.Spec.Id == spec.Id })
+			if i >= 0 {
 				info = r.Indexes[i]
 			}
 			st.add(info, r.Rows)
@@ -156,7 +157,7 @@ func (k *KV) lookUp(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair)
 	case s.Value != "" && s.From+s.To != "":
 		return dc.Errorf(dc.Invalid, op, t.Name, "use either value, or from and to")
 	case s.Value == "" && s.After != "" && s.AfterValue == "":
-		return dc.Errorf(dc.Invalid, op, t.Name, "a range of an index continues after a value and a key, not a key alone")
+		return dc.Errorf(dc.Invalid, op, t.Name, "in a range of an index, after needs after-value too")
 	}
 	start, end, err := jsonfield.Bounds(s.From, s.To)
 	if err != nil {

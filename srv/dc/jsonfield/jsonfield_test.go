@@ -65,13 +65,15 @@ func TestValuesOfAField(t *testing.T) {
 			t.Errorf("%s of %.80q: got %s, %v; want %s", c.path, c.doc, got, err, c.want)
 		}
 	}
-	if got := (Path{}).Strings([]byte(`["b",1,"a\n","b"]`)); !slices.Equal(got, []string{"b", "a\n", "b"}) {
+	got := Path{}.Strings([]byte(`["b",1,{"x" : "a\n","y":{"z":["b"]}}]`))
+	if !slices.Equal(got, []string{"b", "a\n", "b"}) {
 		t.Errorf("strings: %q", got)
 	}
 }
 
 func TestTheEncodingDoesNotChange(t *testing.T) {
-	for text, want := range map[string]Value{"120": "5\x80\x00\x00\x0212.", "-0.1": "3\x80\x00\x00\x00\xce\xd1", "a": "6a"} {
+	encoded := map[string]Value{"120": "5\x80\x00\x00\x0212.", "-0.1": "3\x80\x00\x00\x00\xce\xd1", "a": "6a"}
+	for text, want := range encoded {
 		if got := Parse(text); got != want {
 			t.Errorf("%s: got %q, want %q", text, string(got), string(want))
 		}

@@ -73,8 +73,8 @@ func endsName(r rune) bool { return r <= ' ' || strings.ContainsRune(`.[]"',|*`,
 // Values returns the distinct values of the field in order. An array stands for its elements, and objects are no
 // values. There are none if doc is not JSON, or has more than dc.MaxKVIndexValues.
 func (p Path) Values(doc []byte) (values []Value) {
-	p.find(document(doc), func(scalar []byte) {
-		if v, ok := encode(scalar); ok {
+	p.find(document(doc), func(raw []byte) {
+		if v, ok := encode(raw); ok {
 			values = append(values, v)
 		}
 	})
@@ -85,11 +85,14 @@ func (p Path) Values(doc []byte) (values []Value) {
 	return values
 }
 
-// Strings returns the strings of the field in full, in the order of the document.
+// Strings returns the strings in and below the field in full, in the order of the document. Names are left out.
 func (p Path) Strings(doc []byte) (all []string) {
-	p.find(document(doc), func(scalar []byte) {
-		if scalar[0] == '"' {
-			all = append(all, string(unquote(scalar)))
+	p.find(document(doc), func(raw []byte) {
+		for i := bytes.IndexByte(raw, '"'); i >= 0; i = bytes.IndexByte(raw, '"') {
+			quoted := raw[i : i+stringEnd(raw[i:])]
+			if raw = bytes.TrimLeft(raw[i+len(quoted):], space); len(raw) == 0 || raw[0] != ':' {
+				all = append(all, string(unquote(quoted)))
+			}
 		}
 	})
 	return all
@@ -110,9 +113,9 @@ func document(doc []byte) []byte {
 	return doc
 }
 
-// find visits the scalars at the path in raw, which is valid JSON or nil. It enters an array directly inside another
-// only by position, so that the time depends on the length of the path and not on the depth of the document.
-func (p Path) find(raw []byte, visit func(scalar []byte)) {
+// find visits the scalars and objects at the path in raw, which is valid JSON or nil. It enters an array directly in
+// another only by position, so that the time depends on the length of the path and not on the depth of the document.
+func (p Path) find(raw []byte, visit func([]byte)) {
 	switch {
 	case raw == nil:
 	case raw[0] == '[':
@@ -124,12 +127,10 @@ func (p Path) find(raw []byte, visit func(scalar []byte)) {
 				p.find(element, visit)
 			}
 		}
-	case raw[0] == '{':
-		if len(p) > 0 && p[0].position < 0 {
-			p[1:].find(member(raw, p[0].name), visit)
-		}
 	case len(p) == 0:
 		visit(raw)
+	case raw[0] == '{' && p[0].position < 0:
+		p[1:].find(member(raw, p[0].name), visit)
 	}
 }
 

@@ -35,9 +35,13 @@ type entries = iter.Seq2[jsonfield.Value, []byte]
 // Lookup yields the selected rows of a part that the viewer may read, each with its value in the index. For every
 // other index entry that it passes it yields an empty Entry, so that the caller can stop.
 func (t *Table) Lookup(op string, r Rows, p Part, v *Viewer, l Lookup) (iter.Seq[Entry], error) {
-	if len(l.Equal) > maxEqual || max(len(l.AfterKey), len(l.Prefix)) > dc.MaxKeyBytes {
+	longest := max(len(l.AfterKey), len(l.Prefix), len(l.Start), len(l.End), len(l.AfterValue))
+	for _, value := range l.Equal {
+		longest = max(longest, len(value))
+	}
+	if len(l.Equal) > maxEqual || longest > dc.MaxKeyBytes {
 		return nil, dc.Errorf(dc.Invalid, op, "",
-			"a look-up takes up to %d values, and keys of up to %d bytes (MaxKeyBytes)", maxEqual, dc.MaxKeyBytes)
+			"a look-up takes up to %d values, and bounds of up to %d bytes (MaxKeyBytes)", maxEqual, dc.MaxKeyBytes)
 	}
 	if err := v.CheckPrefix(l.Prefix); err != nil {
 		return nil, err
