@@ -42,7 +42,7 @@ func txnSpec(s Store, t client.Descriptor) synth.PipelineSpec[fencedTxn] {
 	}
 }
 
-// runTxns runs some of the first requests. One call has one fence, and a request that names tables runs alone.
+// runTxns runs some of the first requests. One call has one fence, and a request that names another table runs alone.
 func runTxns(
 	ctx context.Context, s Store, t client.Descriptor, requests []fencedTxn,
 ) []client.Outcome[client.KVTxnResult] {
@@ -58,12 +58,15 @@ func runTxns(
 		return client.OneOutcome(client.KVTxnResult{}, err)
 	}
 	batcher, ok := s.(txnBatcher)
-	if !ok || requests[0].named != nil {
+	if !ok || requests[0].namesOther(t) {
 		return client.OneOutcome(s.Txn(ctx, t, requests[0].KVTxn))
 	}
-	txns := make([]client.KVTxn, 0, len(requests))
-	for i := 0; i < len(requests) && requests[i].fence == fence && requests[i].named == nil; i++ {
-		txns = append(txns, requests[i].KVTxn)
+	txns := append(make([]client.KVTxn, 0, len(requests)), requests[0].KVTxn)
+	for _, x := range requests[1:] {
+		if x.fence != fence || x.namesOther(t) || x.findTables(ctx, s) != nil {
+			break
+		}
+		txns = append(txns, x.KVTxn)
 	}
 	return batcher.Txns(ctx, t, txns)
 }
@@ -90,28 +93,31 @@ func (x *txn) answer(res client.KVTxnResult) []byte {
 	return append(b, "}\n"...)
 }
 
-// appendSums writes the results of the adds: under "values", or under "tables" for those that name their table.
+// appendSums writes the results of the adds by key, and those that name their table also by table and key.
 func (x *txn) appendSums(b []byte, res client.KVTxnResult) []byte {
-	byTable, values := map[string]map[string]string{}, res.Values
+	byKey, byTable, values := map[string]string{}, map[string]map[string]string{}, res.Values
+	own := map[string]bool{}
 	for _, a := range x.Branch(res.Succeeded) {
 		if a.Add == nil || len(values) == 0 {
 			continue
 		}
-		name := ""
-		if a.Table != nil {
-			name = a.Table.Name
+		key, sum := string(x.encode([]byte(a.Key))), string(bytes.TrimSpace(values[0].Value))
+		if values = values[1:]; a.Table == nil {
+			byKey[key], own[key] = sum, true
+			continue
 		}
-		if byTable[name] == nil {
-			byTable[name] = map[string]string{}
+		if !own[key] {
+			byKey[key] = sum
 		}
-		byTable[name][string(x.encode([]byte(a.Key)))], values = string(bytes.TrimSpace(values[0].Value)), values[1:]
+		if byTable[a.Table.Name] == nil {
+			byTable[a.Table.Name] = map[string]string{}
+		}
+		byTable[a.Table.Name][key] = sum
 	}
-	if own := byTable[""]; own != nil {
-		object, _ := json.Marshal(own) // strings always encode
-		b = append(append(b, `,"values":`...), object...)
-	}
-	if delete(byTable, ""); len(byTable) > 0 {
-		object, _ := json.Marshal(byTable)
+	object, _ := json.Marshal(byKey) // strings always encode
+	b = append(append(b, `,"values":`...), object...)
+	if len(byTable) > 0 {
+		object, _ = json.Marshal(byTable)
 		b = append(append(b, `,"tables":`...), object...)
 	}
 	return b

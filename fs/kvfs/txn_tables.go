@@ -3,6 +3,7 @@ package kvfs
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"missingos/fs/synth"
@@ -29,6 +30,10 @@ func (x *txn) table(name *string, key string, write bool) (*client.Descriptor, e
 	t := &client.Descriptor{Name: *name}
 	x.named = append(x.named, namedRow{t, key, write})
 	return t, nil
+}
+
+func (x *txn) namesOther(t client.Descriptor) bool {
+	return slices.ContainsFunc(x.named, func(row namedRow) bool { return row.table.Name != t.Name })
 }
 
 // findTables completes the descriptors of the tables that x names. The service checks modes and the policy. A task's
