@@ -171,6 +171,7 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 }
 
 // Gets reads many rows, each linearizably, and gives those that there are in the order of their keys' mention. Directories are left out.
+// Up to getsAtOnce rows with less than dc.MaxValueBytes in all show each transaction whole or not at all.
 // A row that the caller may not read ends it with dc.Denied.
 func (k *KV) Gets(ctx context.Context, t Descriptor, keys []string, values bool, fn func(KVPair) error) error {
 	for some := range slices.Chunk(keys, getsAtOnce) {
@@ -198,15 +199,27 @@ func (k *KV) getTogether(ctx context.Context, t Descriptor, keys []string, value
 				places[g], asked[g] = append(places[g], i), append(asked[g], []byte(key))
 			}
 		}
-		_, err := askAll(slices.Collect(maps.Keys(places)), func(g dc.GroupID) ([]*dcpb.KVGetReply, error) {
-			with := convoyKey{table: t.ID, group: g, values: values}
-			rows, err := k.sendCheckedGets(ctx, with, tablePerm(ctx, t), func() [][]byte { return asked[g] })
-			for n, r := range rows[:min(len(rows), len(places[g]))] {
-				replies[places[g][n]] = r
+		var shares []kvShare
+		for g := range places {
+			shares = append(shares, kvShare{group: g})
+		}
+		get := func(s kvShare) (*dcpb.KVGetsReply, error) {
+			return k.getSettled(ctx, t, s.group, asked[s.group], values)
+		}
+		return k.atCut(ctx, t, 0, shares, keys[0], func(cut *kvCut) error {
+			all, err := askAll(shares, get)
+			if err != nil {
+				return err
 			}
-			return nil, err
+			clear(replies)
+			for i, s := range shares {
+				cut.saw(s.group, all[i].Commits)
+				for n, r := range answered(all[i])[:min(len(all[i].Rows), len(places[s.group]))] {
+					replies[places[s.group][n]] = r
+				}
+			}
+			return cut.check()
 		})
-		return err
 	})
 }
 

@@ -54,16 +54,10 @@ func (k *KV) get(
 }
 
 func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
-	return k.sendCheckedGets(ctx, key, nil, keys)
-}
-
-func (k *KV) sendCheckedGets(
-	ctx context.Context, key convoyKey, perm *command.KVOwner, keys func() [][]byte,
-) ([]*dcpb.KVGetReply, error) {
 	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
 		asked, lease := keys(), k.c.askShortLease(key)
 		reply, err := c.Gets(ctx, &dcpb.KVGetsRequest{
-			Header: h, Table: key.table, Keys: asked, Values: key.values, TablePerm: perm,
+			Header: h, Table: key.table, Keys: asked, Values: key.values,
 			ShortLease: lease.wire, Ends: lease.ends.list(),
 		})
 		lease.ends.sent(err)
@@ -73,10 +67,27 @@ func (k *KV) sendCheckedGets(
 		return reply, err
 	}
 	reply, err := kvCall(ctx, k.c.Query, key.group, send)
+	return answered(reply), err
+}
+
+// getSettled reads rows of one group at one moment.
+func (k *KV) getSettled(
+	ctx context.Context, t Descriptor, g dc.GroupID, keys [][]byte, values bool,
+) (*dcpb.KVGetsReply, error) {
+	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
+		return c.Gets(ctx, &dcpb.KVGetsRequest{
+			Header: h, Table: t.ID, Keys: keys, Values: values, TablePerm: tablePerm(ctx, t), Settled: true,
+		})
+	}
+	return kvCall(ctx, k.c.Query, g, send)
+}
+
+// answered returns the rows of a reply, with nil for those that must be asked for alone.
+func answered(reply *dcpb.KVGetsReply) []*dcpb.KVGetReply {
 	for i, r := range reply.GetRows() {
 		if r.Row == nil && !r.Absent {
 			reply.Rows[i] = nil
 		}
 	}
-	return reply.GetRows(), err
+	return reply.GetRows()
 }

@@ -59,7 +59,7 @@ func (k *KV) reshape(ctx context.Context, t Descriptor, route string, call kvCha
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	for {
-		_, ranges, err := k.census(ctx, t)
+		_, ranges, err := k.census(ctx, t, false)
 		if err != nil {
 			return k.named(ctx, t, err)
 		}
@@ -99,7 +99,7 @@ func (k *KV) move(ctx context.Context, t Descriptor, route string, to dc.GroupID
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	for {
-		_, ranges, err := k.census(ctx, t)
+		_, ranges, err := k.census(ctx, t, false)
 		if err != nil {
 			return err
 		}
@@ -209,7 +209,7 @@ func (k *KV) Carry(ctx context.Context, g dc.GroupID, c *command.KVCommand) (*co
 
 // Survey gives all ranges of a table, in order.
 func (k *KV) Survey(ctx context.Context, home dc.GroupID, table uint64) ([]*dcpb.KVRangeInfo, error) {
-	_, ranges, err := k.census(ctx, Descriptor{ID: table, Group: home})
+	_, ranges, err := k.census(ctx, Descriptor{ID: table, Group: home}, false)
 	return ranges, err
 }
 

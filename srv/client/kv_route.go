@@ -31,6 +31,8 @@ const (
 type kvRoutes struct {
 	layout atomic.Pointer[kvLayout]
 	asking chan struct{} // held while the layout is repaired
+
+	commits atomic.Pointer[commitCounts] // the latest that reads have seen; the map is not changed
 }
 
 // A kvLayout says in which groups the rows of a table were last heard of. It is not changed.
@@ -193,7 +195,7 @@ func (k *KV) layout(ctx context.Context, t Descriptor, wrong *kvLayout) (*kvLayo
 		brief = ctx
 	}
 	var members []dc.GroupID
-	if err := k.ask(brief, t, []dc.GroupID{t.Group}, said); err == nil {
+	if err := k.ask(brief, t, []dc.GroupID{t.Group}, false, said); err == nil {
 		members = membersOf(said[t.Group])
 	} else if known == nil || dc.KindOf(err) != dc.Unavailable {
 		return nil, err
@@ -202,15 +204,17 @@ func (k *KV) layout(ctx context.Context, t Descriptor, wrong *kvLayout) (*kvLayo
 	}
 	brief, stop = context.WithTimeout(ctx, askPatience)
 	defer stop()
-	_ = k.ask(brief, t, members, said) // what they have said will do
+	_ = k.ask(brief, t, members, false, said) // what they have said will do
 	return r.hear(t.Group, said), nil
 }
 
-// ask adds to said what groups have of a table.
-func (k *KV) ask(ctx context.Context, t Descriptor, groups []dc.GroupID, said map[dc.GroupID]*dcpb.KVStatReply) error {
+// ask adds to said what groups have of a table; if settled, after the transactions that are prepared there.
+func (k *KV) ask(
+	ctx context.Context, t Descriptor, groups []dc.GroupID, settled bool, said map[dc.GroupID]*dcpb.KVStatReply,
+) error {
 	replies, err := askAll(groups, func(g dc.GroupID) (*dcpb.KVStatReply, error) {
 		return kvCall(ctx, k.c.Query, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVStatReply, error) {
-			return c.Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID, Member: g != t.Group})
+			return c.Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID, Member: g != t.Group, Settled: settled})
 		})
 	})
 	for i, r := range replies {
@@ -308,7 +312,9 @@ func (k *KV) atHome(ctx context.Context, t Descriptor, call kvChange) error {
 type kvChange = func(context.Context, dcpb.KVClient, *dcpb.Header) (*dcpb.KVChangeReply, error)
 
 // census gives what a table's home and the groups with its ranges have of it, at moments at which those made the whole table, each route once.
-func (k *KV) census(ctx context.Context, t Descriptor) (said map[dc.GroupID]*dcpb.KVStatReply, ranges []*dcpb.KVRangeInfo, err error) {
+func (k *KV) census(
+	ctx context.Context, t Descriptor, settled bool,
+) (said map[dc.GroupID]*dcpb.KVStatReply, ranges []*dcpb.KVRangeInfo, err error) {
 	var l *kvLayout
 	for d := (detour{}); err == nil; err = d.again(ctx, errors.New("a range is moving, or its group does not answer")) {
 		if l, err = k.layout(ctx, t, l); err != nil {
@@ -321,7 +327,7 @@ func (k *KV) census(ctx context.Context, t Descriptor) (said map[dc.GroupID]*dcp
 			}
 		}
 		said = map[dc.GroupID]*dcpb.KVStatReply{}
-		if err = k.ask(ctx, t, groups, said); err != nil {
+		if err = k.ask(ctx, t, groups, settled, said); err != nil {
 			break
 		}
 		if ranges = claimsOf(t.Group, said); tiles(ranges) {

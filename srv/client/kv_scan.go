@@ -33,20 +33,21 @@ func (k *KV) ListAt(ctx context.Context, t Descriptor, dir, after string, limit 
 		perm = tablePerm(ctx, t)
 	}
 	var found []*dcpb.KVRowInfo
-	err := k.routed(ctx, t, func(l *kvLayout) error {
-		found = nil
-		for _, shares := range l.listers(dir, after) {
-			pages, err := askAll(shares, func(s kvShare) ([]*dcpb.KVRowInfo, error) {
-				reply, err := kvCall(ctx, k.c.Query, s.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVListReply, error) {
-					return c.List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit - len(found)), At: uint64(at), Spans: s.spans, TablePerm: perm})
-				})
-				return reply.GetRows(), err
+	list := func(s kvShare, limit int) (*dcpb.KVListReply, error) {
+		call := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVListReply, error) {
+			return c.List(ctx, &dcpb.KVListRequest{
+				Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit), At: uint64(at),
+				Spans: s.spans, TablePerm: perm,
 			})
-			if found = append(found, slices.Concat(pages...)...); err != nil || len(found) >= limit {
-				return err
-			}
 		}
-		return nil
+		return kvCall(ctx, k.c.Query, s.group, call)
+	}
+	err := k.routed(ctx, t, func(l *kvLayout) error {
+		turns := l.listers(dir, after)
+		return k.atCut(ctx, t, at, slices.Concat(turns...), "", func(cut *kvCut) (err error) {
+			found, err = listInTurns(cut, turns, limit, list)
+			return err
+		})
 	})
 	if err != nil {
 		return nil, err
@@ -68,16 +69,40 @@ func (l *kvLayout) listers(dir, after string) (turns [][]kvShare) {
 	case l.hashed:
 		return [][]kvShare{sharesOf(l.runs)}
 	}
-	for i := l.runAt(after); i < len(l.runs); i++ {
-		turns = append(turns, sharesOf(l.runs[i:i+1]))
+	return slices.Collect(slices.Chunk(sharesOf(l.runs[l.runAt(after):]), 1))
+}
+
+// listInTurns returns names among which are the first limit. Each group is asked once, so that it shows one moment.
+func listInTurns(
+	cut *kvCut, turns [][]kvShare, limit int, list func(kvShare, int) (*dcpb.KVListReply, error),
+) (found []*dcpb.KVRowInfo, _ error) {
+	for _, shares := range turns {
+		missing := limit
+		for _, row := range found {
+			if bytes.Compare(row.Key, shares[0].spans[0].Start) < 0 {
+				missing--
+			}
+		}
+		if missing <= 0 {
+			break
+		}
+		replies, err := askAll(shares, func(s kvShare) (*dcpb.KVListReply, error) { return list(s, missing) })
+		if err != nil {
+			return nil, err
+		}
+		for i, r := range replies {
+			cut.saw(shares[i].group, r.Commits)
+			found = append(found, r.Rows...)
+		}
 	}
-	return turns
+	return found, cut.check()
 }
 
 // Scan calls fn for each row in key order, until it returns an error. All groups are read at once.
 //
 // A table with history is scanned as of one revision, and the scan goes on when leaders are lost; dc.Stale if the revision is not kept. Without history, each
 // group gives its rows as of one moment between the call and the first row, and the loss of a leader ends the scan with dc.Internal.
+// Either way, it shows each transaction whole or not at all.
 //
 // Rows that the caller may not read are left out, and the scan then ends with dc.Denied, after all the others.
 func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
@@ -95,7 +120,12 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 			}
 		}
 		was := s.After
-		cut, err := k.scan(ctx, t, l, &s, fn)
+		var cut error
+		dir := s.Prefix[:max(0, strings.LastIndexByte(s.Prefix, '/'))]
+		err = k.atCut(ctx, t, s.At, sharesOf(s.runs(l)), dir, func(views *kvCut) (err error) {
+			cut, err = k.scan(ctx, t, l, views, &s, fn)
+			return err
+		})
 		if s.After != was {
 			d = detour{}
 		}
@@ -168,20 +198,23 @@ func (s *KVScan) runs(l *kvLayout) []kvRun {
 
 // A kvFeed is the pages that one group sends.
 type kvFeed struct {
+	group dc.GroupID
 	pages chan *dcpb.KVScanReply // closed when err is set
 	err   error
 	rows  []*dcpb.KVPair // of the page at hand
 }
 
 // scan merges what the groups send, and makes s what is left of it. cut is why that broke off once it had begun.
-func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn func(KVPair) error) (cut, err error) {
+func (k *KV) scan(
+	ctx context.Context, t Descriptor, l *kvLayout, views *kvCut, s *KVScan, fn func(KVPair) error,
+) (cut, err error) {
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var feeds []*kvFeed
 	for _, share := range sharesOf(s.runs(l)) {
-		f, asked := &kvFeed{pages: make(chan *dcpb.KVScanReply, 1)}, *s
+		f, asked := &kvFeed{group: share.group, pages: make(chan *dcpb.KVScanReply, 1)}, *s
 		feeds = append(feeds, f)
 		senders.Go(func() { k.feed(ctx, t, share, asked, f) })
 	}
@@ -197,6 +230,10 @@ func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn 
 		if f.rows, s.denied = page.Rows, s.denied || page.Denied; len(l.runs) == 1 {
 			s.At = cmp.Or(s.At, dc.Revision(page.At))
 		}
+		views.saw(f.group, page.Commits)
+	}
+	if err := views.check(); err != nil {
+		return nil, err
 	}
 	for {
 		f, bound, cut := s.next(feeds)

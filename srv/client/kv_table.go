@@ -186,7 +186,7 @@ func (k *KV) TableStat(ctx context.Context, t Descriptor) (st KVStat, err error)
 	for d := (detour{}); err == nil; err = d.again(ctx, err) {
 		var said map[dc.GroupID]*dcpb.KVStatReply
 		var ranges []*dcpb.KVRangeInfo
-		if said, ranges, err = k.census(ctx, t); err != nil {
+		if said, ranges, err = k.census(ctx, t, true); err != nil {
 			break
 		}
 		if st = k.statOf(t, said, ranges); st.History == 0 && st.Settings.Versions <= 1 {

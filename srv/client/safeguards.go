@@ -76,7 +76,7 @@ func (c *Client) asDaemon(ctx context.Context) context.Context {
 
 // BytesByGroup tells a leader how much each group has of a table.
 func (k *KV) BytesByGroup(ctx context.Context, home dc.GroupID, table uint64) (map[dc.GroupID]uint64, error) {
-	said, _, err := k.census(k.c.asDaemon(ctx), Descriptor{ID: table, Group: home})
+	said, _, err := k.census(k.c.asDaemon(ctx), Descriptor{ID: table, Group: home}, false)
 	sizes := map[dc.GroupID]uint64{}
 	for g, reply := range said {
 		sizes[g] = reply.Bytes

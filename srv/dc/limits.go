@@ -160,10 +160,12 @@ const (
 
 // Limits of the txn files.
 const (
-	MaxKVPrepared     = 1024     // transactions over several groups that have locked rows in one group
-	MaxKVTxnReadBytes = 2 * MiB  // values that one transaction of a table gets
-	MaxTxnsInFlight   = 1024     // requests of one descriptor that have not run; a further write waits
-	MaxTxnAnswerBytes = 32 * MiB // unread answers of one descriptor; no further request runs
+	MaxKVPrepared = 1024 // transactions over several groups that have locked rows in one group
+
+	MaxKVHold         = 2 * time.Second // for which one read delays those of a table
+	MaxKVTxnReadBytes = 2 * MiB         // values that one transaction of a table gets
+	MaxTxnsInFlight   = 1024            // requests of one descriptor that have not run; a further write waits
+	MaxTxnAnswerBytes = 32 * MiB        // unread answers of one descriptor; no further request runs
 	// TxnThreadWait is how long a thread that only reads a descriptor waits for another to write, and the reverse.
 	TxnThreadWait = 2 * time.Second
 )

@@ -170,7 +170,8 @@ type KVGetsRequest struct {
 	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`
 	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
-	Ends          []*ReplacementEnd      `protobuf:"bytes,7,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
+	Ends          []*ReplacementEnd      `protobuf:"bytes,7,rep,name=ends,proto3" json:"ends,omitempty"`         // take effect before the read
+	Settled       bool                   `protobuf:"varint,95,opt,name=settled,proto3" json:"settled,omitempty"` // wait for transactions and replacements, and refuse all keys if one is in another group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,9 +255,17 @@ func (x *KVGetsRequest) GetEnds() []*ReplacementEnd {
 	return nil
 }
 
+func (x *KVGetsRequest) GetSettled() bool {
+	if x != nil {
+		return x.Settled
+	}
+	return false
+}
+
 type KVGetsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rows          []*KVGetReply          `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"` // for the first keys, as many as fit; with neither a row nor absent: ask for that key alone, to hear why
+	Rows          []*KVGetReply          `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`         // for the first keys, as many as fit; with neither a row nor absent: ask for that key alone, to hear why
+	Commits       uint64                 `protobuf:"varint,95,opt,name=commits,proto3" json:"commits,omitempty"` // see command.KVTable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -296,6 +305,13 @@ func (x *KVGetsReply) GetRows() []*KVGetReply {
 		return x.Rows
 	}
 	return nil
+}
+
+func (x *KVGetsReply) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
 }
 
 type KVPutsRequest struct {
@@ -1167,6 +1183,7 @@ func (x *KVListRequest) GetTablePerm() *command.KVOwner {
 type KVListReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*KVRowInfo           `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
+	Commits       uint64                 `protobuf:"varint,95,opt,name=commits,proto3" json:"commits,omitempty"` // see command.KVTable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1206,6 +1223,13 @@ func (x *KVListReply) GetRows() []*KVRowInfo {
 		return x.Rows
 	}
 	return nil
+}
+
+func (x *KVListReply) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
 }
 
 type KVPutRequest struct {
@@ -2679,8 +2703,9 @@ type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	IndexId       uint64                 `protobuf:"varint,100,opt,name=index_id,json=indexId,proto3" json:"index_id,omitempty"` // in the first, of a look-up
 	Rows          []*KVPair              `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
-	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`         // in the first, of a table with history
-	Denied        bool                   `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"` // rows that the caller may not read were left out
+	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`            // in the first, of a table with history
+	Denied        bool                   `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"`    // rows that the caller may not read were left out
+	Commits       uint64                 `protobuf:"varint,95,opt,name=commits,proto3" json:"commits,omitempty"` // in the first; see command.KVTable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2743,6 +2768,117 @@ func (x *KVScanReply) GetDenied() bool {
 	return false
 }
 
+func (x *KVScanReply) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
+type KVHoldRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"` // a row or directory that the policy lets the caller read
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVHoldRequest) Reset() {
+	*x = KVHoldRequest{}
+	mi := &file_kv_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVHoldRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVHoldRequest) ProtoMessage() {}
+
+func (x *KVHoldRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVHoldRequest.ProtoReflect.Descriptor instead.
+func (*KVHoldRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *KVHoldRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVHoldRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVHoldRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+type KVHoldReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Commits       uint64                 `protobuf:"varint,1,opt,name=commits,proto3" json:"commits,omitempty"` // see command.KVTable
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVHoldReply) Reset() {
+	*x = KVHoldReply{}
+	mi := &file_kv_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVHoldReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVHoldReply) ProtoMessage() {}
+
+func (x *KVHoldReply) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVHoldReply.ProtoReflect.Descriptor instead.
+func (*KVHoldReply) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *KVHoldReply) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
 type KVSetHistoryRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2754,7 +2890,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +2902,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +2915,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2819,7 +2955,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +2967,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +2980,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2914,7 +3050,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +3062,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +3075,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{37}
+	return file_kv_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2969,13 +3105,14 @@ type KVStatRequest struct {
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"`                      // the group is not the table's home
 	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
+	Settled       bool                   `protobuf:"varint,95,opt,name=settled,proto3" json:"settled,omitempty"`                   // wait for the transactions that are prepared now
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2987,7 +3124,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[38]
+	mi := &file_kv_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3000,7 +3137,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{38}
+	return file_kv_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -3031,6 +3168,13 @@ func (x *KVStatRequest) GetDirLease() bool {
 	return false
 }
 
+func (x *KVStatRequest) GetSettled() bool {
+	if x != nil {
+		return x.Settled
+	}
+	return false
+}
+
 type KVStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -3054,7 +3198,7 @@ type KVStatReply struct {
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3210,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[39]
+	mi := &file_kv_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3223,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{39}
+	return file_kv_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -3206,7 +3350,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[40]
+	mi := &file_kv_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3362,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[40]
+	mi := &file_kv_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3375,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{40}
+	return file_kv_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -3322,7 +3466,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[41]
+	mi := &file_kv_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3478,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[41]
+	mi := &file_kv_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3491,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{41}
+	return file_kv_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -3382,7 +3526,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[42]
+	mi := &file_kv_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3538,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[42]
+	mi := &file_kv_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3551,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{42}
+	return file_kv_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -3445,7 +3589,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04ends\x18\x06 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"0\n" +
 	"\x06KVSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\fR\x03end\"\x95\x02\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"\xaf\x02\n" +
 	"\rKVGetsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3455,9 +3599,11 @@ const file_kv_service_proto_rawDesc = "" +
 	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
 	"\vshort_lease\x18\x06 \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
 	"shortLease\x12)\n" +
-	"\x04ends\x18\a \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"4\n" +
+	"\x04ends\x18\a \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\x12\x18\n" +
+	"\asettled\x18_ \x01(\bR\asettled\"N\n" +
 	"\vKVGetsReply\x12%\n" +
-	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"\x85\x01\n" +
+	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\x12\x18\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"\x85\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
 	"\x04puts\x18\x02 \x01(\v2\x15.dc.command.v1.KVPutsR\x04puts\x12\"\n" +
@@ -3532,9 +3678,10 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\x06 \x01(\x04R\x02at\x12#\n" +
 	"\x05spans\x18\a \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
 	"\n" +
-	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"3\n" +
+	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"M\n" +
 	"\vKVListReply\x12$\n" +
-	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\xe2\x02\n" +
+	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\x12\x18\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"\xe2\x02\n" +
 	"\fKVPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3677,12 +3824,19 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05query\x18\x06 \x01(\fR\x05query\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12*\n" +
 	"\x05stats\x18\b \x01(\v2\x14.dc.v1.KVSearchStatsR\x05stats\x12\x1a\n" +
-	"\bposition\x18\t \x01(\x04R\bposition\"s\n" +
+	"\bposition\x18\t \x01(\x04R\bposition\"\x8d\x01\n" +
 	"\vKVScanReply\x12\x19\n" +
 	"\bindex_id\x18d \x01(\x04R\aindexId\x12!\n" +
 	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x16\n" +
-	"\x06denied\x18\x03 \x01(\bR\x06denied\"b\n" +
+	"\x06denied\x18\x03 \x01(\bR\x06denied\x12\x18\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"^\n" +
+	"\rKVHoldRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"'\n" +
+	"\vKVHoldReply\x12\x18\n" +
+	"\acommits\x18\x01 \x01(\x04R\acommits\"b\n" +
 	"\x13KVSetHistoryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x0e\n" +
@@ -3700,12 +3854,13 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x0eKVChangesReply\x12'\n" +
 	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\fR\x05after\"\x81\x01\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\"\x9b\x01\n" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
 	"\x06member\x18\x03 \x01(\bR\x06member\x12\x1b\n" +
-	"\tdir_lease\x182 \x01(\bR\bdirLease\"\x86\x04\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\x12\x18\n" +
+	"\asettled\x18_ \x01(\bR\asettled\"\x86\x04\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -3749,7 +3904,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xb7\f\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xeb\f\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -3762,7 +3917,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04Txns\x12\x14.dc.v1.KVTxnsRequest\x1a\x17.dc.command.v1.KVResult\x129\n" +
 	"\x06Commit\x12\x16.dc.v1.KVCommitRequest\x1a\x17.dc.command.v1.KVResult\x122\n" +
 	"\x04Load\x12\x14.dc.v1.KVLoadRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
-	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x120\n" +
+	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x122\n" +
+	"\x04Hold\x12\x14.dc.v1.KVHoldRequest\x1a\x12.dc.v1.KVHoldReply0\x01\x120\n" +
 	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x126\n" +
 	"\x06Search\x12\x16.dc.v1.KVSearchRequest\x1a\x14.dc.v1.KVSearchReply\x124\n" +
 	"\x05Split\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x124\n" +
@@ -3794,7 +3950,7 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_kv_service_proto_goTypes = []any{
 	(*KVReplaceRequest)(nil),      // 0: dc.v1.KVReplaceRequest
 	(*KVSpan)(nil),                // 1: dc.v1.KVSpan
@@ -3831,168 +3987,173 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVScanRequest)(nil),         // 32: dc.v1.KVScanRequest
 	(*KVSearchRequest)(nil),       // 33: dc.v1.KVSearchRequest
 	(*KVScanReply)(nil),           // 34: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil),   // 35: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),      // 36: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),        // 37: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),         // 38: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),           // 39: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),           // 40: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),        // 41: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),         // 42: dc.v1.KVDropRequest
-	(*Header)(nil),                // 43: dc.v1.Header
-	(*ReplacementEnd)(nil),        // 44: dc.v1.ReplacementEnd
-	(*command.KVOwner)(nil),       // 45: dc.command.v1.KVOwner
-	(*ShortLeaseRequest)(nil),     // 46: dc.v1.ShortLeaseRequest
-	(*command.KVPuts)(nil),        // 47: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),    // 48: dc.command.v1.KVSetTable
-	(*command.KVValueHolder)(nil), // 49: dc.command.v1.KVValueHolder
-	(*command.KVCommand)(nil),     // 50: dc.command.v1.KVCommand
-	(*command.KVTxn)(nil),         // 51: dc.command.v1.KVTxn
-	(*command.KVPart)(nil),        // 52: dc.command.v1.KVPart
-	(*command.Refusal)(nil),       // 53: dc.command.v1.Refusal
-	(*KVLookup)(nil),              // 54: dc.v1.KVLookup
-	(*KVSearchStats)(nil),         // 55: dc.v1.KVSearchStats
-	(*command.Safeguards)(nil),    // 56: dc.command.v1.Safeguards
-	(*KVIndexInfo)(nil),           // 57: dc.v1.KVIndexInfo
-	(*command.KVResult)(nil),      // 58: dc.command.v1.KVResult
-	(*KVSearchReply)(nil),         // 59: dc.v1.KVSearchReply
+	(*KVHoldRequest)(nil),         // 35: dc.v1.KVHoldRequest
+	(*KVHoldReply)(nil),           // 36: dc.v1.KVHoldReply
+	(*KVSetHistoryRequest)(nil),   // 37: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),      // 38: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),        // 39: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),         // 40: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),           // 41: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),           // 42: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),        // 43: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),         // 44: dc.v1.KVDropRequest
+	(*Header)(nil),                // 45: dc.v1.Header
+	(*ReplacementEnd)(nil),        // 46: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),       // 47: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),     // 48: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),        // 49: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),    // 50: dc.command.v1.KVSetTable
+	(*command.KVValueHolder)(nil), // 51: dc.command.v1.KVValueHolder
+	(*command.KVCommand)(nil),     // 52: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),         // 53: dc.command.v1.KVTxn
+	(*command.KVPart)(nil),        // 54: dc.command.v1.KVPart
+	(*command.Refusal)(nil),       // 55: dc.command.v1.Refusal
+	(*KVLookup)(nil),              // 56: dc.v1.KVLookup
+	(*KVSearchStats)(nil),         // 57: dc.v1.KVSearchStats
+	(*command.Safeguards)(nil),    // 58: dc.command.v1.Safeguards
+	(*KVIndexInfo)(nil),           // 59: dc.v1.KVIndexInfo
+	(*command.KVResult)(nil),      // 60: dc.command.v1.KVResult
+	(*KVSearchReply)(nil),         // 61: dc.v1.KVSearchReply
 }
 var file_kv_service_proto_depIdxs = []int32{
-	43,  // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	44,  // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
-	43,  // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	45,  // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	46,  // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	44,  // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	45,  // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	46,  // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	45,  // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	47,  // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	48,  // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	46,  // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
 	14,  // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	43,  // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	47,  // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	43,  // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	48,  // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	43,  // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	45,  // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	49,  // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	45,  // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	50,  // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	45,  // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
 	1,   // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	43,  // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	43,  // 14: dc.v1.KVProbeRequest.header:type_name -> dc.v1.Header
+	45,  // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	45,  // 14: dc.v1.KVProbeRequest.header:type_name -> dc.v1.Header
 	1,   // 15: dc.v1.KVProbeRequest.spans:type_name -> dc.v1.KVSpan
-	49,  // 16: dc.v1.KVProbeReply.holders:type_name -> dc.command.v1.KVValueHolder
-	43,  // 17: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	50,  // 18: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	43,  // 19: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	45,  // 20: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	46,  // 21: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	44,  // 22: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	51,  // 16: dc.v1.KVProbeReply.holders:type_name -> dc.command.v1.KVValueHolder
+	45,  // 17: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	52,  // 18: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	45,  // 19: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	47,  // 20: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	48,  // 21: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	46,  // 22: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
 	12,  // 23: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	45,  // 24: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	43,  // 25: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	47,  // 24: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	45,  // 25: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
 	1,   // 26: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	45,  // 27: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	47,  // 27: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
 	12,  // 28: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	43,  // 29: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	45,  // 29: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
 	12,  // 30: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	43,  // 31: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	43,  // 32: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	43,  // 33: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	43,  // 34: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	43,  // 35: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	43,  // 36: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	45,  // 31: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	45,  // 32: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	45,  // 33: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	45,  // 34: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	45,  // 35: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	45,  // 36: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
 	24,  // 37: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
 	25,  // 38: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
 	25,  // 39: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	45,  // 40: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43,  // 41: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	51,  // 42: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	45,  // 43: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43,  // 44: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
-	52,  // 45: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
-	53,  // 46: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
+	47,  // 40: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 41: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	53,  // 42: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	47,  // 43: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 44: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
+	54,  // 45: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
+	55,  // 46: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
 	30,  // 47: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	43,  // 48: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	45,  // 48: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
 	30,  // 49: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	45,  // 50: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43,  // 51: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	54,  // 52: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
+	47,  // 50: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 51: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	56,  // 52: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
 	1,   // 53: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	45,  // 54: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	43,  // 55: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
-	45,  // 56: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	47,  // 54: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 55: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
+	47,  // 56: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
 	1,   // 57: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
-	55,  // 58: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
+	57,  // 58: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
 	30,  // 59: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	43,  // 60: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	43,  // 61: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,   // 62: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	45,  // 63: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	30,  // 64: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	43,  // 65: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	40,  // 66: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	48,  // 67: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	56,  // 68: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	57,  // 69: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
-	43,  // 70: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	43,  // 71: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	13,  // 72: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	15,  // 73: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	17,  // 74: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	19,  // 75: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	20,  // 76: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	21,  // 77: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	22,  // 78: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	26,  // 79: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	27,  // 80: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	28,  // 81: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
-	31,  // 82: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	32,  // 83: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	38,  // 84: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	33,  // 85: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
-	41,  // 86: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	41,  // 87: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	35,  // 88: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	36,  // 89: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	42,  // 90: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	23,  // 91: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,   // 92: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,   // 93: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	13,  // 94: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,   // 95: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,   // 96: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,   // 97: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,   // 98: dc.v1.KV.Probe:input_type -> dc.v1.KVProbeRequest
-	11,  // 99: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,   // 100: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	14,  // 101: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	16,  // 102: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	18,  // 103: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	18,  // 104: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	18,  // 105: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	18,  // 106: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	18,  // 107: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	29,  // 108: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	58,  // 109: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	58,  // 110: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
-	18,  // 111: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	34,  // 112: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	39,  // 113: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	59,  // 114: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
-	18,  // 115: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	18,  // 116: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	18,  // 117: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	37,  // 118: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	18,  // 119: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	18,  // 120: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,   // 121: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	58,  // 122: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,   // 123: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	18,  // 124: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	18,  // 125: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	18,  // 126: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	10,  // 127: dc.v1.KV.Probe:output_type -> dc.v1.KVProbeReply
-	58,  // 128: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	18,  // 129: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	101, // [101:130] is the sub-list for method output_type
-	72,  // [72:101] is the sub-list for method input_type
-	72,  // [72:72] is the sub-list for extension type_name
-	72,  // [72:72] is the sub-list for extension extendee
-	0,   // [0:72] is the sub-list for field type_name
+	45,  // 60: dc.v1.KVHoldRequest.header:type_name -> dc.v1.Header
+	45,  // 61: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	45,  // 62: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,   // 63: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	47,  // 64: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	30,  // 65: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	45,  // 66: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	42,  // 67: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	50,  // 68: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	58,  // 69: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	59,  // 70: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
+	45,  // 71: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	45,  // 72: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	13,  // 73: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	15,  // 74: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	17,  // 75: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	19,  // 76: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	20,  // 77: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	21,  // 78: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	22,  // 79: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	26,  // 80: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	27,  // 81: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28,  // 82: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	31,  // 83: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	32,  // 84: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	35,  // 85: dc.v1.KV.Hold:input_type -> dc.v1.KVHoldRequest
+	40,  // 86: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	33,  // 87: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
+	43,  // 88: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	43,  // 89: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	37,  // 90: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	38,  // 91: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	44,  // 92: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	23,  // 93: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,   // 94: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,   // 95: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	13,  // 96: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,   // 97: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,   // 98: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,   // 99: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,   // 100: dc.v1.KV.Probe:input_type -> dc.v1.KVProbeRequest
+	11,  // 101: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,   // 102: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	14,  // 103: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	16,  // 104: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	18,  // 105: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	18,  // 106: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	18,  // 107: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	18,  // 108: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	18,  // 109: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	29,  // 110: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	60,  // 111: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	60,  // 112: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	18,  // 113: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	34,  // 114: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	36,  // 115: dc.v1.KV.Hold:output_type -> dc.v1.KVHoldReply
+	41,  // 116: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	61,  // 117: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
+	18,  // 118: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	18,  // 119: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	18,  // 120: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	39,  // 121: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	18,  // 122: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	18,  // 123: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,   // 124: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	60,  // 125: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,   // 126: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	18,  // 127: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	18,  // 128: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	18,  // 129: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	10,  // 130: dc.v1.KV.Probe:output_type -> dc.v1.KVProbeReply
+	60,  // 131: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	18,  // 132: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	103, // [103:133] is the sub-list for method output_type
+	73,  // [73:103] is the sub-list for method input_type
+	73,  // [73:73] is the sub-list for extension type_name
+	73,  // [73:73] is the sub-list for extension extendee
+	0,   // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -4013,14 +4174,14 @@ func file_kv_service_proto_init() {
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[39].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,6 +34,7 @@ const (
 	KV_Commit_FullMethodName     = "/dc.v1.KV/Commit"
 	KV_Load_FullMethodName       = "/dc.v1.KV/Load"
 	KV_Scan_FullMethodName       = "/dc.v1.KV/Scan"
+	KV_Hold_FullMethodName       = "/dc.v1.KV/Hold"
 	KV_Stat_FullMethodName       = "/dc.v1.KV/Stat"
 	KV_Search_FullMethodName     = "/dc.v1.KV/Search"
 	KV_Split_FullMethodName      = "/dc.v1.KV/Split"
@@ -72,6 +73,8 @@ type KVClient interface {
 	Load(ctx context.Context, in *KVLoadRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(ctx context.Context, in *KVScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVScanReply], error)
+	// Hold delays a table's transactions over several groups while the stream lasts, within a limit. Format 0.12.
+	Hold(ctx context.Context, in *KVHoldRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVHoldReply], error)
 	Stat(ctx context.Context, in *KVStatRequest, opts ...grpc.CallOption) (*KVStatReply, error)
 	// Search queries a text index. Format 0.12.
 	Search(ctx context.Context, in *KVSearchRequest, opts ...grpc.CallOption) (*KVSearchReply, error)
@@ -240,6 +243,25 @@ func (c *kVClient) Scan(ctx context.Context, in *KVScanRequest, opts ...grpc.Cal
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KV_ScanClient = grpc.ServerStreamingClient[KVScanReply]
+
+func (c *kVClient) Hold(ctx context.Context, in *KVHoldRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVHoldReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &KV_ServiceDesc.Streams[1], KV_Hold_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[KVHoldRequest, KVHoldReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type KV_HoldClient = grpc.ServerStreamingClient[KVHoldReply]
 
 func (c *kVClient) Stat(ctx context.Context, in *KVStatRequest, opts ...grpc.CallOption) (*KVStatReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -430,6 +452,8 @@ type KVServer interface {
 	Load(context.Context, *KVLoadRequest) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(*KVScanRequest, grpc.ServerStreamingServer[KVScanReply]) error
+	// Hold delays a table's transactions over several groups while the stream lasts, within a limit. Format 0.12.
+	Hold(*KVHoldRequest, grpc.ServerStreamingServer[KVHoldReply]) error
 	Stat(context.Context, *KVStatRequest) (*KVStatReply, error)
 	// Search queries a text index. Format 0.12.
 	Search(context.Context, *KVSearchRequest) (*KVSearchReply, error)
@@ -505,6 +529,9 @@ func (UnimplementedKVServer) Load(context.Context, *KVLoadRequest) (*KVChangeRep
 }
 func (UnimplementedKVServer) Scan(*KVScanRequest, grpc.ServerStreamingServer[KVScanReply]) error {
 	return status.Error(codes.Unimplemented, "method Scan not implemented")
+}
+func (UnimplementedKVServer) Hold(*KVHoldRequest, grpc.ServerStreamingServer[KVHoldReply]) error {
+	return status.Error(codes.Unimplemented, "method Hold not implemented")
 }
 func (UnimplementedKVServer) Stat(context.Context, *KVStatRequest) (*KVStatReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
@@ -786,6 +813,17 @@ func _KV_Scan_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type KV_ScanServer = grpc.ServerStreamingServer[KVScanReply]
+
+func _KV_Hold_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(KVHoldRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(KVServer).Hold(m, &grpc.GenericServerStream[KVHoldRequest, KVHoldReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type KV_HoldServer = grpc.ServerStreamingServer[KVHoldReply]
 
 func _KV_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(KVStatRequest)
@@ -1217,6 +1255,11 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Scan",
 			Handler:       _KV_Scan_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Hold",
+			Handler:       _KV_Hold_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -28,6 +28,7 @@ func (s *Service) Guard() guard.Table {
 			return t.at(dc.VerbRead, r.Dir)
 		}),
 		dcpb.KV_Scan_FullMethodName:    belowPrefix[*dcpb.KVScanRequest](s),
+		dcpb.KV_Hold_FullMethodName:    atKey[*dcpb.KVHoldRequest](s, dc.VerbRead),
 		dcpb.KV_Changes_FullMethodName: belowPrefix[*dcpb.KVChangesRequest](s),
 		dcpb.KV_Stat_FullMethodName:    {Class: guard.User}, // whoever may use any key needs the ranges
 		dcpb.KV_Advance_FullMethodName: {Class: guard.User, Check: guard.For(s.checkAdvance)},

@@ -86,7 +86,13 @@ func (t *term) awaitParts(ctx context.Context, h *dcpb.Header, op proto.Message)
 		done()
 		return nil, err
 	}
-	return func() { leave(); done() }, nil
+	passed, err := t.passHolds(ctx, op)
+	if err != nil {
+		leave()
+		done()
+		return nil, err
+	}
+	return func() { passed(); leave(); done() }, nil
 }
 
 func (t *term) hasPrepared(c *command.KVPrepare) (has bool) {
@@ -113,13 +119,20 @@ func (t *term) awaitTurn(ctx context.Context, op proto.Message) (release func(),
 	if blocker, err := t.blocker(w); err == nil && blocker == nil && len(w.ahead) == 0 {
 		return w.leave, nil
 	}
-	if len(c.Finish) > 0 {
-		if _, err := t.do(ctx, &command.KVFinish{Outcomes: c.Finish}); err != nil {
-			w.leave()
-			return nil, err
-		}
+	if err := t.finishCarried(ctx, c); err != nil {
+		w.leave()
+		return nil, err
 	}
 	return t.await(ctx, w)
+}
+
+// finishCarried finishes the transactions that a prepare has brought along, in a command of their own.
+func (t *term) finishCarried(ctx context.Context, c *command.KVPrepare) (err error) {
+	if len(c.Finish) > 0 {
+		_, err = t.do(ctx, &command.KVFinish{Outcomes: c.Finish})
+		c.Finish = nil
+	}
+	return err
 }
 
 // resolveOld asks the coordinators about the transactions that have been prepared for long, and finishes them.

@@ -116,7 +116,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 			reply.DirLeaseNs = int64(t.dirs.Grant(shortlease.Key{Table: r.Table}))
 		}
 	}
-	err := s.view(ctx, "kv.stat", r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
+	err := s.viewStat(ctx, r, func(rd kv.Rows, open *kv.Table) error {
 		if r.Member && !open.Known { // it has not been told yet
 			return nil
 		}

@@ -202,10 +202,7 @@ func (t *term) awaitExpiry(ctx context.Context) (release func()) {
 func (t *term) await(ctx context.Context, w *waiter) (release func(), err error) {
 	ctx, cancel := withTimeToAnswer(ctx)
 	defer cancel()
-	for ; err == nil && len(w.ahead) > 0; w.ahead = w.ahead[1:] {
-		err = t.awaitClosed(ctx, w, w.ahead[0])
-	}
-	for err == nil {
+	for err = t.awaitAhead(ctx, w); err == nil; {
 		changed := t.queue.nextChange()
 		var blocker *command.KVIntent
 		if blocker, err = t.blocker(w); blocker != nil {
@@ -218,20 +215,35 @@ func (t *term) await(ctx context.Context, w *waiter) (release func(), err error)
 	return nil, err
 }
 
+func (t *term) awaitAhead(ctx context.Context, w *waiter) (err error) {
+	for ; err == nil && len(w.ahead) > 0; w.ahead = w.ahead[1:] {
+		err = t.awaitClosed(ctx, w, w.ahead[0])
+	}
+	return err
+}
+
 func (t *term) awaitClosed(ctx context.Context, w *waiter, c <-chan struct{}) error {
 	select {
 	case <-c:
 		return nil
 	case <-t.leases.ended:
-		return dc.Errorf(dc.NotLeader, "kv", "", "this node no longer leads group %s", t.r.Group())
+		return t.deposed()
 	case <-ctx.Done():
 	}
 	if blocker, _ := t.blocker(w); blocker != nil {
-		return dc.Errorf(dc.KindOf(ctx.Err()), "kv", "",
-			"a row is locked by a transaction that waits for group %s; see dcctl status",
-			dc.GroupID(blocker.Coordinator))
+		return stillLocked(ctx, blocker)
 	}
 	return dc.Errorf(dc.KindOf(ctx.Err()), "kv", "", "waiting for earlier transactions: %w", ctx.Err())
+}
+
+func (t *term) deposed() error {
+	return dc.Errorf(dc.NotLeader, "kv", "", "this node no longer leads group %s", t.r.Group())
+}
+
+// stillLocked is the error of a request whose context has ended while it waited for a transaction.
+func stillLocked(ctx context.Context, by *command.KVIntent) error {
+	return dc.Errorf(dc.KindOf(ctx.Err()), "kv", "",
+		"a row is locked by a transaction that waits for group %s; see dcctl status", dc.GroupID(by.Coordinator))
 }
 
 // blocker returns a transaction that has locked one of w's rows, or nil.

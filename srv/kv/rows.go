@@ -102,7 +102,8 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	}
 	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
-	return reply, s.viewFor(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
+	return reply, s.viewGets(ctx, r, func(rd kv.Rows, t *kv.Table) error {
+		reply.Commits = t.Record.Commits
 		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}
@@ -115,8 +116,10 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			}
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
-				one.Unfinished = s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
-				s.grantShort(one, r, viewer, r.Keys[i], row, asked)
+				one.Unfinished = !r.Settled && s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
+				if !r.Settled {
+					s.grantShort(one, r, viewer, r.Keys[i], row, asked)
+				}
 			}
 			if r.Values {
 				one.Value = row.GetValue()
@@ -146,7 +149,6 @@ func (s *Service) Versions(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVV
 
 // List gives a page of a directory.
 func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVListReply, error) {
-	const op = "kv.list"
 	limit := int(r.Limit)
 	if limit <= 0 || limit > dc.MaxScanPage {
 		limit = dc.MaxScanPage
@@ -156,7 +158,8 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 		return nil, err
 	}
 	reply := &dcpb.KVListReply{}
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+	return reply, s.viewListed(ctx, r, func(rd kv.Rows, t *kv.Table) error {
+		reply.Commits = t.Record.Commits
 		rd, err := listed(rd, t, r, perm)
 		if err != nil {
 			return err

@@ -34,13 +34,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	if r.TablePerm, err = s.tablePerm(out.Context(), r.Header, r.Table, r.TablePerm); err != nil {
 		return err
 	}
-	viewTaken, err := s.awaitWriters(out.Context(), r.Header, s.replacements.ReadMany, readByScan(r))
-	if err != nil {
-		return err
-	}
-	defer viewTaken()
-	return s.view(out.Context(), op, r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
-		viewTaken()
+	return s.viewSettled(out.Context(), scanRead(op, r), func(rd kv.Rows, open *kv.Table) error {
 		part, err := partOf(open, op, r.Spans)
 		if err != nil {
 			return err
@@ -55,7 +49,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 			return err
 		}
 		page, size, n := &dcpb.KVScanReply{IndexId: open.Index(r.Lookup.GetIndex()).GetSpec().GetId()}, 0, uint64(0)
-		if t.HistoryMs > 0 && r.Lookup == nil {
+		if page.Commits = t.Commits; t.HistoryMs > 0 && r.Lookup == nil {
 			page.At = cmp.Or(r.At, uint64(now))
 		}
 		if len(r.Spans) > 0 { // the client waits until all groups have taken their moment
@@ -113,7 +107,9 @@ func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply 
 	if err != nil {
 		return nil, false, err
 	}
-	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+	read := wideRead{op: "kv.watch", header: r.Header, table: r.Table}
+	read.wanted = func(key []byte) bool { return bytes.HasPrefix(key, r.Prefix) }
+	err = s.viewAcknowledged(ctx, read, func(rd kv.Rows, t *kv.Table) error {
 		part, err := partOf(t, "kv.watch", r.Spans)
 		if err != nil {
 			return err
@@ -122,7 +118,7 @@ func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply 
 		if err := viewer.CheckPrefix(r.Prefix); err != nil {
 			return err
 		}
-		wanted := func(key []byte) bool { return bytes.HasPrefix(key, r.Prefix) && part.Has(key) }
+		wanted := func(key []byte) bool { return read.wanted(key) && part.Has(key) }
 		changes, next, cut, err := kv.Changes(rd, r.Table, kv.Position{Revision: r.From, After: r.After}, wanted, pageBytes)
 		reply, more = &dcpb.KVChangesReply{From: next.Revision, After: next.After}, cut
 		for _, c := range viewer.Visible(changes, r.Prefix) {

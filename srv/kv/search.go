@@ -63,21 +63,12 @@ type search struct {
 // trySearch fills in the reply from one view. Before it chooses a position, it waits for values that are being
 // replaced, and for prepared transactions, which may have been acknowledged already.
 func (t *term) trySearch(ctx context.Context, q *search) error {
-	r, viewTaken := q.request, func() {}
-	if q.reply.Position == 0 {
-		release, err := t.awaitRows(ctx, t.r.Group(), func() rowSet { return wholeTable(r.Table) })
-		if err != nil {
-			return err
-		}
-		release()
-		inTable := func(k replace.Key) bool { return k.Table == r.Table }
-		if viewTaken, err = t.awaitWriters(ctx, r.Header, t.replacements.ReadMany, inTable); err != nil {
-			return err
-		}
-		defer viewTaken()
+	r, isFirst := q.request, q.reply.Position == 0
+	read := wideRead{op: opSearch, header: r.Header, table: r.Table, wanted: func([]byte) bool { return isFirst }}
+	if isFirst {
+		read.replaced = func(k replace.Key) bool { return k.Table == r.Table }
 	}
-	return t.view(ctx, opSearch, r.Header, r.Table, func(rd kv.Rows, table *kv.Table) error {
-		viewTaken()
+	return t.viewAcknowledged(ctx, read, func(rd kv.Rows, table *kv.Table) error {
 		if err := q.open(rd, table); err != nil {
 			return err
 		}

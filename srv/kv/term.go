@@ -31,7 +31,7 @@ type term struct {
 	r    replica.Replica
 	dirs *shortlease.Dirs // of the tables whose home this is
 
-	queue            *rowQueue
+	queue, holds     *rowQueue
 	outbox           *outbox
 	orphans, forgets *chore // of transactions over several groups: table 0
 
@@ -132,7 +132,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
-	t.queue, t.outbox = newRowQueue(), newOutbox()
+	t.queue, t.holds, t.outbox = newRowQueue(), newRowQueue(), newOutbox()
 	t.orphans = newChore("finish transactions", t.resolveOld)
 	t.forgets = newChore("forget transactions", t.forgetFinished)
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), nil)

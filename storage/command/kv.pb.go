@@ -4286,7 +4286,7 @@ type KVTable struct {
 	Intents        uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
 	Prepared       uint32                 `protobuf:"varint,80,opt,name=prepared,proto3" json:"prepared,omitempty"`                                // transactions that have locked rows of it
 	PreparedBytes  uint64                 `protobuf:"varint,81,opt,name=prepared_bytes,json=preparedBytes,proto3" json:"prepared_bytes,omitempty"` // what they may add, which counts towards the quota
-	Commits        uint64                 `protobuf:"varint,82,opt,name=commits,proto3" json:"commits,omitempty"`                                  // counts the prepares and decisions of transactions over several groups
+	Commits        uint64                 `protobuf:"varint,82,opt,name=commits,proto3" json:"commits,omitempty"`                                  // counts the transactions over several groups that have changed it, and arrivals of ranges
 	Cursor         []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"`                                     // of the sweep
 	Indexes        []*KVIndex             `protobuf:"bytes,100,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	DroppedIndexes []*KVIndex             `protobuf:"bytes,101,rep,name=dropped_indexes,json=droppedIndexes,proto3" json:"dropped_indexes,omitempty"` // whose records are being removed

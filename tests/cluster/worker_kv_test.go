@@ -15,7 +15,7 @@ func init() {
 	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed, dcpb.KV_Probe_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
-		"Txns", "Commit",
+		"Txns", "Commit", "Hold",
 		"SetHistory", "SetTable", "Configure", "Drop", "Search")
 	rows[dcpb.KVLeases_Connect_FullMethodName], rows[dcpb.KVLeases_Get_FullMethodName] = asNode, asUser
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
@@ -113,6 +113,8 @@ func (f *workerTables) reads(t *testing.T) {
 		{"a closed directory", alice, list, &dcpb.KVListRequest{Table: shared.ID, Dir: []byte("closed")}, refused},
 		{"a private table", alice, list, &dcpb.KVListRequest{Table: private.ID}, refused},
 		{"private", alice, dcpb.KV_Scan_FullMethodName, &dcpb.KVScanRequest{Table: private.ID}, refused},
+		{"private", alice, dcpb.KV_Hold_FullMethodName, &dcpb.KVHoldRequest{Table: private.ID}, refused},
+		{"shared", alice, dcpb.KV_Hold_FullMethodName, &dcpb.KVHoldRequest{Table: shared.ID}, succeeds},
 		{"private", alice, dcpb.KV_Changes_FullMethodName, &dcpb.KVChangesRequest{Table: private.ID}, refused},
 		{"private", alice, dcpb.KV_Advance_FullMethodName, &dcpb.KVAdvanceRequest{Table: private.ID}, refused},
 		{
@@ -257,6 +259,7 @@ func (f *workerTables) policy(t *testing.T) {
 		{"a part of its name", alice, scan, &dcpb.KVScanRequest{Table: own.ID, Prefix: []byte("pa")}, refused},
 		{"beside it", alice, scan, &dcpb.KVScanRequest{Table: own.ID, Prefix: []byte("free/")}, succeeds},
 		{"over a denied directory", alice, dcpb.KV_Search_FullMethodName, kvSearch(own, "alice"), refused},
+		{"denied", alice, dcpb.KV_Hold_FullMethodName, &dcpb.KVHoldRequest{Table: own.ID, Key: []byte("pay")}, refused},
 		{"denied", alice, dcpb.KV_Changes_FullMethodName, &dcpb.KVChangesRequest{Table: own.ID}, refused},
 		{"denied", alice, dcpb.KV_Put_FullMethodName, kvPut(own, "pay/y"), refused},
 		{"denied", alice, dcpb.KV_Txn_FullMethodName, kvTxnPut(own, "pay/y"), refused},

@@ -135,12 +135,7 @@ func simulateIndexes(t *testing.T, use func(work, ctx context.Context, x indexed
 			var wg sync.WaitGroup
 			wg.Go(func() { x.reshapeUntil(work, ctx) })
 			wg.Go(func() { use(work, ctx, x) })
-			for pause(work, rand.N(time.Second)) {
-				g := w.Groups[rand.N(len(w.Groups))]
-				g.Resign()
-				time.Sleep(rand.N(100 * time.Millisecond))
-				g.Lead()
-			}
+			changeLeaders(work, w, time.Second)
 			wg.Wait()
 			w.Trouble.Store(0)
 			time.Sleep(20 * time.Second)

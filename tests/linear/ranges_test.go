@@ -88,8 +88,13 @@ func (r *restless) prepare(ctx context.Context) {
 
 // run uses the table until work ends.
 func (r *restless) run(work, ctx context.Context) {
+	r.runAll(work, ctx, r.reshape, r.reshape, r.transfer, r.transfer, r.audit, r.rename, r.chase, r.follow, r.list)
+}
+
+// runAll repeats each of some operations until work ends.
+func (r *restless) runAll(work, ctx context.Context, users ...func(context.Context, *client.KV)) {
 	var wg sync.WaitGroup
-	for n, use := range []func(context.Context, *client.KV){r.reshape, r.reshape, r.transfer, r.transfer, r.audit, r.rename, r.chase, r.follow, r.list} {
+	for n, use := range users {
 		wg.Go(func() {
 			for pause(work, rand.N(r.pause)) {
 				if kv := r.on(n); kv != nil {
@@ -297,12 +302,7 @@ func TestRangesMoveInSimulation(t *testing.T) {
 				var wg sync.WaitGroup
 				defer wg.Wait()
 				wg.Go(func() { r.run(work, ctx) })
-				for pause(work, rand.N(600*time.Millisecond)) {
-					g := w.Groups[rand.N(len(w.Groups))]
-					g.Resign()
-					time.Sleep(rand.N(100 * time.Millisecond))
-					g.Lead()
-				}
+				changeLeaders(work, w, 600*time.Millisecond)
 			})
 			w.Trouble.Store(0)
 			time.Sleep(10 * time.Second)
@@ -314,6 +314,16 @@ func TestRangesMoveInSimulation(t *testing.T) {
 			}
 		})
 		rows.Check(t, Rows, minRowAnswers)
+	}
+}
+
+// changeLeaders ends the term of some group at random intervals, until ctx ends.
+func changeLeaders(ctx context.Context, w *kvtest.World, longest time.Duration) {
+	for pause(ctx, rand.N(longest)) {
+		g := w.Groups[rand.N(len(w.Groups))]
+		g.Resign()
+		time.Sleep(rand.N(100 * time.Millisecond))
+		g.Lead()
 	}
 }
 

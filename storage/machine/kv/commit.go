@@ -107,7 +107,7 @@ func (a applier) decide(c *command.KVDecide) *command.KVResult {
 		return res
 	}
 	for _, s := range stages {
-		if distributed {
+		if distributed && s.changed {
 			s.Record.Commits++
 			s.amended = true
 		}

@@ -121,12 +121,17 @@ type Position struct {
 }
 
 // Changes gives what has happened to the keys that are wanted, by revision and key, up to about limitBytes, and where to go on; more is false if that is the
-// present. dc.Stale if the position is not kept.
+// present, or as far as a prepared transaction allows. dc.Stale if the position is not kept.
 func Changes(r Rows, table uint64, from Position, wanted func(key []byte) bool, limitBytes int) (changes []Change, next Position, more bool, err error) {
 	if err := kept(r, "kv.watch", table, from.Revision-1); err != nil {
 		return nil, from, false, err
 	}
 	next = Position{Revision: loadState(r).Revision + 1} // a range that is arriving may have later marks
+	if pending := Pending(r, table, wanted); len(pending) > 0 {
+		if next.Revision = pending[0].Floor + 1; next.Revision <= from.Revision {
+			return nil, from, false, nil
+		}
+	}
 	span := storage.Span{Start: append(markKey(dirKey(table, from.After), from.Revision), 0), End: markKey(tablePrefix(table), next.Revision)}
 	for k, v := range r.Scan(span) {
 		stored, revision := takeMark(k)

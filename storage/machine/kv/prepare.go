@@ -44,14 +44,20 @@ func (t *Table) PreparedIn(p Part) []*command.KVIntent {
 	if t.Record.Prepared == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(Prepared(t.r), func(intent *command.KVIntent) bool {
-		i := slices.Index(intent.Tables, t.id)
+	return Pending(t.r, t.id, p.Has)
+}
+
+// Pending returns the prepared transactions that name a wanted key of a table, the oldest first. Each may have
+// committed already, at any revision above its floor.
+func Pending(r storage.Reader, table uint64, wanted func(key []byte) bool) []*command.KVIntent {
+	return slices.DeleteFunc(Prepared(r), func(intent *command.KVIntent) bool {
+		i := slices.Index(intent.Tables, table)
 		if i < 0 {
 			return true
 		}
 		c := &command.KVPrepare{}
-		load(t.r, preparedKey(intent.Id), c)
-		return !slices.ContainsFunc(TxnKeys(c.Parts[i].Txn), p.Has)
+		load(r, preparedKey(intent.Id), c)
+		return !slices.ContainsFunc(TxnKeys(c.Parts[i].Txn), wanted)
 	})
 }
 
@@ -121,7 +127,6 @@ func (a applier) lock(c *command.KVPrepare) {
 			a.tx.Set(lockKey(p.Txn.Table, key), c.Id)
 		}
 		s, _ := a.stage(opTxn, p.Txn.Table) // the vote has opened it
-		s.Record.Commits++
 		s.Record.Prepared++
 		s.Record.PreparedBytes += p.ReservedBytes
 		s.amended = true
@@ -148,12 +153,6 @@ func (a applier) storeIntents(intents []*command.KVIntent) {
 		a.tx.Set(preparedListKey, encode(&command.KVIntents{Intents: intents}))
 	}
 	a.tx.Emit(IntentsChanged{len(intents), a.tx.Clock()})
-}
-
-// Finish commits or aborts a prepared transaction, as a KVFinish does.
-func Finish(tx storage.Tx, o *command.KVOutcome) {
-	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version, origins: true}
-	a.finishAll([]*command.KVOutcome{o})
 }
 
 func (a applier) finishAll(outcomes []*command.KVOutcome) *command.KVResult {
@@ -202,6 +201,9 @@ func (s *stage) redo(c *command.KVTxn, succeeded bool) {
 		if !action.GetGet() && s.RangeAt(s.Route(action.Key)).Readable() {
 			_ = s.act(action, c.Owner, false, unread)
 		}
+	}
+	if s.changed {
+		s.Record.Commits++
 	}
 	s.Record.Trimmed = min(s.Record.Trimmed, s.revision)
 }
