@@ -7,7 +7,7 @@ const (
 	MaxSearchDepth       = 16        // of nested parentheses
 	MaxSearchWordBytes   = 128       // longer words are cut, in rows and in queries
 	MaxSearchOccurrences = 8_000_000 // of a query's words in the index of one group
-	MaxSearchHiddenRows  = 100_000   // matches in one group that the caller may not read, above the last result
+	MaxSearchHiddenRows  = 100_000   // that a search passes in one group because the caller may not read them
 	MaxSearchResults     = 1000
 	SearchResults        = 10 // by default
 )

@@ -52,12 +52,13 @@ type search struct {
 	reply   *dcpb.KVSearchReply
 
 	// The rest is valid within one view.
-	rows   kv.Rows
-	part   kv.Part
-	viewer *kv.Viewer
-	index  kv.TextIndex
-	source textSource
-	query  *text.Query
+	rows    kv.Rows
+	part    kv.Part
+	mayRead func([]byte, *command.KVRow) bool
+	index   kv.TextIndex
+	source  textSource
+	query   *text.Query
+	hidden  int // rows that were read, and that the caller may not read
 }
 
 // trySearch fills in the reply from one view. Before it chooses a position, it waits for values that are being
@@ -93,19 +94,26 @@ func (q *search) evaluate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if q.request.Limit > 0 {
-		return q.collect(ctx, matches)
+	sum := q.request.Stats
+	stats := text.Stats{Documents: sum.GetDocuments(), Words: sum.GetWords(), Hits: sum.GetHits()}
+	if !matches.Accepts(stats) {
+		if stats, err = q.count(ctx, matches); err != nil {
+			return err
+		}
 	}
-	own := matches.Stats()
-	q.reply.Stats = &dcpb.KVSearchStats{Documents: own.Documents, Words: own.Words, Hits: own.Hits}
+	if q.request.Limit > 0 {
+		return q.collect(ctx, matches, stats)
+	}
+	q.reply.Stats = &dcpb.KVSearchStats{Documents: stats.Documents, Words: stats.Words, Hits: stats.Hits}
 	return nil
 }
 
 // open checks the request against a view.
 func (q *search) open(rd kv.Rows, t *kv.Table) (err error) {
 	r := q.request
-	q.rows, q.viewer = rd, kv.NewViewer(opSearch, rd, r.Table, q.caller)
-	if err = q.viewer.CheckPrefix(nil); err != nil {
+	viewer := kv.NewViewer(opSearch, rd, r.Table, q.caller)
+	q.rows, q.mayRead = rd, viewer.Reader(nil)
+	if err = viewer.CheckPrefix(nil); err != nil {
 		return err
 	}
 	if q.part, err = partOf(t, opSearch, r.Spans); err != nil {
@@ -121,38 +129,53 @@ func (q *search) open(rd kv.Rows, t *kv.Table) (err error) {
 	return err
 }
 
-// collect adds the best matches to the reply. It reads the row of each, because the index knows neither permissions nor
-// the latest changes.
-func (q *search) collect(ctx context.Context, matches *text.Matches) error {
-	sum, mayRead, passed := q.request.Stats, q.viewer.Reader(nil), 0
-	stats := text.Stats{Documents: sum.GetDocuments(), Words: sum.GetWords(), Hits: sum.GetHits()}
+// count returns the group's counts, without the words of rows that the caller may not read.
+func (q *search) count(ctx context.Context, matches *text.Matches) (text.Stats, error) {
+	if !q.index.HidesFrom(q.caller.GetUid()) {
+		return matches.Stats(), nil
+	}
+	return matches.VisibleStats(func(hit text.Hit) (bool, error) {
+		row, err := q.readable(ctx, hit)
+		return row != nil && q.isIndexed(hit, row), err
+	})
+}
+
+// collect adds the best matches to the reply. No row is found by the words of an earlier value, which may have had
+// another mode.
+func (q *search) collect(ctx context.Context, matches *text.Matches, stats text.Stats) error {
+	q.hidden = 0
 	for hit, err := range matches.Ranked(stats) {
+		if err != nil || len(q.reply.Hits) == int(q.request.Limit) {
+			return err
+		}
+		row, err := q.readable(ctx, hit)
 		switch {
 		case err != nil:
 			return err
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case !q.part.Has(hit.Key):
-			continue
-		}
-		row := q.index.Row(q.rows, hit.Key)
-		if row != nil && mayRead(hit.Key, row) && q.stillMatches(hit, row) {
+		case row == nil:
+		case q.isIndexed(hit, row) || q.query.Match(q.source.analyzer, q.source.document(hit.Key, row).Text):
 			q.reply.Hits = append(q.reply.Hits, &dcpb.KVHit{Key: hit.Key, Score: hit.Score})
-		} else if passed++; passed > dc.MaxSearchHiddenRows {
-			return dc.Errorf(dc.TooLarge, opSearch, "", "the query is too expensive: it matches more than %d rows "+
-				"that you may not read (MaxSearchHiddenRows); use rarer words", dc.MaxSearchHiddenRows)
-		}
-		if len(q.reply.Hits) == int(q.request.Limit) {
-			break
 		}
 	}
 	return nil
 }
 
-// stillMatches keeps a row from being found by the words of an earlier value, which may have had another mode.
-func (q *search) stillMatches(hit text.Hit, row *command.KVRow) bool {
-	if q.index.Pending() == 0 || dc.Revision(row.Revision) == hit.Revision {
-		return true
+// readable returns the present row of a hit; nil if it is gone, was not asked for, or the caller may not read it.
+func (q *search) readable(ctx context.Context, hit text.Hit) (*command.KVRow, error) {
+	if err := ctx.Err(); err != nil || !q.part.Has(hit.Key) {
+		return nil, err
 	}
-	return q.query.Match(q.source.analyzer, q.source.document(hit.Key, row).Text)
+	if row := q.index.Row(q.rows, hit.Key); row == nil || q.mayRead(hit.Key, row) {
+		return row, nil
+	}
+	if q.hidden++; q.hidden > dc.MaxSearchHiddenRows {
+		return nil, dc.Errorf(dc.TooLarge, opSearch, "", "the query is too expensive: its words are in more than %d "+
+			"rows that you may not read (MaxSearchHiddenRows); use rarer words", dc.MaxSearchHiddenRows)
+	}
+	return nil, nil
+}
+
+// isIndexed tells whether a hit is certainly of the row's present value.
+func (q *search) isIndexed(hit text.Hit, row *command.KVRow) bool {
+	return q.index.Pending() == 0 || dc.Revision(row.Revision) == hit.Revision
 }

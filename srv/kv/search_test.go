@@ -147,6 +147,30 @@ func TestSearchFillsItsLimitWithReadableRows(t *testing.T) {
 	})
 }
 
+func TestScoresDoNotRevealHiddenWords(t *testing.T) {
+	for _, closed := range []string{"r", "r/secret"} {
+		for _, when := range []string{"before the build", "after the build", "before a move"} {
+			inWorld(t, 3, func(s spread) {
+				s.loadTexts(0, 10, numberedText)
+				s.must(s.put("a", "pin 1 pin 2"), failure(s.Mkdir(s.ctx, s.table, "r", 0o755)))
+				if s.must(s.put("r/secret", "pin 1234")); when != "before the build" {
+					s.must(s.createText(), failure(s.search("pin", 0)))
+				}
+				s.must(s.SetAttr(s.ctx, s.table, closed, new(uint32(0o700)), new(uint32(8)), nil, nil), s.createText())
+				if when == "before a move" {
+					s.inThreeGroups()
+				}
+				time.Sleep(time.Second)
+				s.ctx = dc.WithPrincipal(s.ctx, dc.Principal{UID: 7, GID: 7})
+				right, _ := s.search(`"pin 1"*`, 0)
+				if wrong, err := s.search(`"pin 2"*`, 0); len(right) != 1 || !slices.Equal(right, wrong) {
+					s.Errorf("%s closed %s: right guess %v, wrong guess %v, %v", closed, when, right, wrong, err)
+				}
+			})
+		}
+	}
+}
+
 func TestSearchChecksRowsThatChangeMeanwhile(t *testing.T) {
 	inWorld(t, 3, func(s spread) {
 		s.inThreeGroups()

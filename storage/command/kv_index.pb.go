@@ -131,11 +131,13 @@ type KVIndex struct {
 	Spec  *KVIndexSpec           `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The rows whose stored keys are after cursor, up to and including last, are left to the build. Both are empty once
 	// it is done. In a dropped index, cursor is the last record that was removed.
-	Cursor        []byte       `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	Last          []byte       `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
-	Rows          int64        `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`       // that are not left to the build
-	Skipped       int64        `protobuf:"varint,5,opt,name=skipped,proto3" json:"skipped,omitempty"` // those of them that have no value for the index
-	Queue         *KVTextQueue `protobuf:"bytes,115,opt,name=queue,proto3" json:"queue,omitempty"`    // of a text index
+	Cursor  []byte       `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Last    []byte       `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
+	Rows    int64        `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`       // that are not left to the build
+	Skipped int64        `protobuf:"varint,5,opt,name=skipped,proto3" json:"skipped,omitempty"` // those of them that have no value for the index
+	Queue   *KVTextQueue `protobuf:"bytes,115,opt,name=queue,proto3" json:"queue,omitempty"`    // of a text index
+	// Of a text index: absent while everybody could read all rows that it ever had, and then the uid that could.
+	SoleReader    *uint32 `protobuf:"varint,116,opt,name=sole_reader,json=soleReader,proto3,oneof" json:"sole_reader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -210,6 +212,13 @@ func (x *KVIndex) GetQueue() *KVTextQueue {
 		return x.Queue
 	}
 	return nil
+}
+
+func (x *KVIndex) GetSoleReader() uint32 {
+	if x != nil && x.SoleReader != nil {
+		return *x.SoleReader
+	}
+	return 0
 }
 
 // KVIndexStep builds a part of one of a table's indexes, or removes a part of a dropped one.
@@ -522,14 +531,17 @@ const file_kv_index_proto_rawDesc = "" +
 	"\x06unique\x18\x05 \x01(\bR\x06unique\x12\x1a\n" +
 	"\blanguage\x18\x06 \x01(\tR\blanguage\x12\x1a\n" +
 	"\bverified\x18n \x01(\bR\bverified\x12\x16\n" +
-	"\x06failed\x18o \x01(\bR\x06failed\"\xc5\x01\n" +
+	"\x06failed\x18o \x01(\bR\x06failed\"\xfb\x01\n" +
 	"\aKVIndex\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\fR\x04last\x12\x12\n" +
 	"\x04rows\x18\x04 \x01(\x03R\x04rows\x12\x18\n" +
 	"\askipped\x18\x05 \x01(\x03R\askipped\x120\n" +
-	"\x05queue\x18s \x01(\v2\x1a.dc.command.v1.KVTextQueueR\x05queue\"#\n" +
+	"\x05queue\x18s \x01(\v2\x1a.dc.command.v1.KVTextQueueR\x05queue\x12$\n" +
+	"\vsole_reader\x18t \x01(\rH\x00R\n" +
+	"soleReader\x88\x01\x01B\x0e\n" +
+	"\f_sole_reader\"#\n" +
 	"\vKVIndexStep\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\"H\n" +
 	"\tKVVerdict\x12\x16\n" +
@@ -594,6 +606,7 @@ func file_kv_index_proto_init() {
 		return
 	}
 	file_kv_text_proto_init()
+	file_kv_index_proto_msgTypes[1].OneofWrappers = []any{}
 	file_kv_index_proto_msgTypes[3].OneofWrappers = []any{}
 	file_kv_index_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}

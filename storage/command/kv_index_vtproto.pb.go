@@ -151,6 +151,13 @@ func (m *KVIndex) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.SoleReader != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.SoleReader))
+		i--
+		dAtA[i] = 0x7
+		i--
+		dAtA[i] = 0xa0
+	}
 	if m.Queue != nil {
 		size, err := m.Queue.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -521,6 +528,9 @@ func (m *KVIndex) SizeVT() (n int) {
 	if m.Queue != nil {
 		l = m.Queue.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.SoleReader != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.SoleReader))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1078,6 +1088,26 @@ func (m *KVIndex) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 116:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SoleReader", wireType)
+			}
+			var v uint32
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.SoleReader = &v
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -56,20 +56,29 @@ func (m *Matches) Stats() Stats {
 // Each costs one read. The counts are the sum over all indexes of the table; if they are empty or belong to another
 // query, those of this index are used.
 func (m *Matches) Ranked(table Stats) iter.Seq2[Hit, error] {
-	if table.Documents == 0 || table.Words == 0 || len(table.Hits) != len(m.phrases) {
+	if !m.Accepts(table) {
 		table = m.Stats()
 	}
 	return func(yield func(Hit, error) bool) {
 		best := ranking(m.score(m.query.root, table))
 		for heap.Init(&best); len(best) > 0; heap.Pop(&best) {
-			value, _ := m.index.store.Get(numberKey(recordDocument, best[0].document))
-			d := m.index.decoder(value)
-			hit := Hit{Revision: dc.Revision(d.number()), Key: d.bytes(), Score: best[0].score}
-			if !yield(hit, m.index.err) || m.index.err != nil {
+			if hit, err := m.hit(best[0]); !yield(hit, err) || err != nil {
 				return
 			}
 		}
 	}
+}
+
+// Accepts tells whether Ranked would use the counts.
+func (m *Matches) Accepts(table Stats) bool {
+	return table.Documents > 0 && table.Words > 0 && len(table.Hits) == len(m.phrases)
+}
+
+func (m *Matches) hit(s scored) (Hit, error) {
+	value, _ := m.index.store.Get(numberKey(recordDocument, s.document))
+	d := m.index.decoder(value)
+	hit := Hit{Revision: dc.Revision(d.number()), Key: d.bytes(), Score: s.score}
+	return hit, m.index.err
 }
 
 type scored struct {

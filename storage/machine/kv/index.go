@@ -198,6 +198,7 @@ func (s *stage) buildIndex(ix *command.KVIndex) {
 		s.weighEntries(k, r.row)
 	}
 	for _, r := range page {
+		noteReaders(ix, r.row)
 		if ix.Cursor = r.stored; !r.row.Dir {
 			s.indexRow(ix, r.stored, nil, r.row)
 		}
@@ -230,6 +231,9 @@ func (s *stage) sweepIndex(ix *command.KVIndex) (done bool) {
 func (s *stage) updateIndexes(stored []byte, old, now *command.KVRow) {
 	if len(s.Record.Indexes) == 0 {
 		return
+	}
+	for _, ix := range s.Record.Indexes {
+		noteReaders(ix, now)
 	}
 	if old.GetDir() {
 		old = nil

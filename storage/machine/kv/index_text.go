@@ -3,7 +3,6 @@ package kv
 import (
 	"cmp"
 	"iter"
-	"slices"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -51,6 +50,22 @@ func (s *stage) flushTextQueues() {
 	s.tx.Emit(TextQueued{s.id, s.tx.Clock()})
 }
 
+// noteReaders records in a text index that the mode of a row or directory, which may be nil, excludes some reader.
+func noteReaders(ix *command.KVIndex, r *command.KVRow) {
+	open := uint32(0o444)
+	if r.GetDir() {
+		open = 0o555
+	}
+	if !ix.Spec.Text || r == nil || r.Dir && !hasPerm(r) || r.Mode&open == open {
+		return
+	}
+	reader := r.Uid
+	if open&^r.Mode&0o700 != 0 || ix.SoleReader != nil && *ix.SoleReader != reader {
+		reader = 0
+	}
+	ix.SoleReader = &reader
+}
+
 // adoptText makes all searches, even those that have begun, wait for the rows of a range that has arrived.
 func (s *stage) adoptText() {
 	for _, ix := range s.Record.Indexes {
@@ -62,11 +77,11 @@ func (s *stage) adoptText() {
 
 func (s *stage) updateText(c *command.KVTextUpdate) error {
 	const op = "kv.index"
-	i := slices.IndexFunc(s.Record.Indexes, func(ix *command.KVIndex) bool { return ix.Spec.Id == c.Index })
-	if i < 0 || s.Record.Indexes[i].Queue.GetUpdates() != c.IfUpdates {
+	ix := s.indexByID(c.Index)
+	if ix == nil || ix.Queue.GetUpdates() != c.IfUpdates {
 		return dc.Errorf(dc.Conflict, op, "", "the index has changed since the update was computed")
 	}
-	x := s.Text(s.Record.Indexes[i])
+	x := s.Text(ix)
 	if _, whole := command.CountPairs(c.Writes); !whole || c.Taken > x.Pending() {
 		return dc.Errorf(dc.Invalid, op, "", "the update is cut short, or takes keys that were not queued")
 	}
@@ -80,7 +95,7 @@ func (s *stage) updateText(c *command.KVTextUpdate) error {
 	}
 	q := x.Queue
 	q.Updates++
-	s.Record.Indexes[i].Queue, s.amended = q, true
+	ix.Queue, s.amended = q, true
 	if c.Taken == 0 {
 		return nil
 	}
@@ -101,13 +116,13 @@ type TextIndex struct {
 	Spec  *command.KVIndexSpec
 	Queue *command.KVTextQueue
 
-	scanning bool // the build has not queued all rows yet
-	table    *Table
+	stored *command.KVIndex
+	table  *Table
 }
 
 // Text opens one of the table's text indexes.
 func (t *Table) Text(ix *command.KVIndex) TextIndex {
-	return TextIndex{ix.Spec, cmp.Or(ix.Queue, &command.KVTextQueue{}), Building(ix), t}
+	return TextIndex{ix.Spec, cmp.Or(ix.Queue, &command.KVTextQueue{}), ix, t}
 }
 
 // Texts opens all of the table's text indexes.
@@ -134,11 +149,16 @@ func (t *Table) TextNamed(op, name string) (TextIndex, error) {
 }
 
 // Building tells whether the index lacks rows that are older than it.
-func (x TextIndex) Building() bool { return x.scanning || x.Queue.Indexed < x.Queue.Built }
+func (x TextIndex) Building() bool { return Building(x.stored) || x.Queue.Indexed < x.Queue.Built }
 
 // Reached tells whether the index can answer a search that began when the queue ended at a position.
 func (x TextIndex) Reached(position uint64) bool {
 	return !x.Building() && x.Queue.Indexed >= max(min(position, x.Queue.Queued), x.Queue.Adopted)
+}
+
+// HidesFrom tells whether the index may have rows that a user who can list the table may not read.
+func (x TextIndex) HidesFrom(uid uint32) bool {
+	return uid != 0 && x.stored.SoleReader != nil && *x.stored.SoleReader != uid
 }
 
 // Pending returns the number of keys in the queue.
