@@ -11,7 +11,7 @@ import (
 )
 
 func FuzzEntryName(f *testing.F) {
-	for _, key := range []string{"a/b", "a%2Fb", "%252F", "%/", "%~", "%25~", "..", ".dc", "a\x00\n", "é", "\xff"} {
+	for _, key := range []string{"a%2Fb", "%252F", "%/", "%25/", "%%~", "%25~", "..", ".dc", "a\x00\n", "é", "\xff"} {
 		f.Add(key)
 		f.Add(strings.Repeat(key, 300))
 	}
