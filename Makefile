@@ -8,6 +8,8 @@ export GOFLAGS := $(filter-out -trimpath,$(shell PATH='$(PATH)' $(GO) env GOFLAG
 # Property tests use one seed, so a commit always gets the same verdict. The long tests use a random seed.
 export RAPID_SEED ?= 1
 test-long: export RAPID_SEED = 0
+# The compiler and the linters are faster with fewer garbage collections.
+build lint race-build: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one.
 TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1
@@ -37,7 +39,7 @@ SOURCES := cmd consensus ctl fs scheduler srv storage tests
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 # Pure functions and a list of slow tests are left out; `make race RACE_SKIP=` runs those tests too.
 # Property tests make a fifth of their checks (-short).
-RACE_PURE := /storage/machine/|/scheduler$$|/scheduler/jobspec$$
+RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
@@ -109,7 +111,7 @@ demo: deps-mount build ## the main job on real input, across all five trees, wit
 	tests/demo/run
 
 # tests/script takes longest and mostly waits for timeouts, so it runs beside the other packages from the start.
-test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (14 minutes on 2 cores)
+test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (18 minutes on 2 cores)
 	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
 test-script:

@@ -23,7 +23,7 @@ import (
 func TestMatrix(t *testing.T) {
 	t.Parallel() // it waits for directories that are shut
 	a, b := two(t, datatest.LongLeases())
-	matrix(t, a, b, changes, observers, 1)
+	matrix(t, a, b, changes, observers, sized(3, 1))
 }
 
 // matrix runs the cells on every nth diagonal.

@@ -47,7 +47,7 @@ func startDaemons(t *testing.T) *daemons {
 			t.Error(err)
 		}
 	})
-	build := exec.Command("go", "build", "-o", d.bin+"/", "./cmd/dcd", "./cmd/dcctl")
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", d.bin+"/", "./cmd/dcd", "./cmd/dcctl")
 	build.Dir = "../.."
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)

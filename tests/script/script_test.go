@@ -149,7 +149,7 @@ func start(t *testing.T) *cluster {
 	if c.err = os.MkdirAll(c.bin, 0o755); c.err != nil {
 		return c
 	}
-	build := exec.Command("go", "build", "-o", c.bin+"/", "./cmd/...")
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", c.bin+"/", "./cmd/...")
 	build.Dir = "../.."
 	if out, err := build.CombinedOutput(); err != nil {
 		c.err = fmt.Errorf("go build: %w\n%s", err, out)

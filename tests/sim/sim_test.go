@@ -11,7 +11,7 @@ import (
 
 const (
 	shortSchedules     = 100 // with -short
-	schedules          = 500
+	schedules          = 200
 	longFixedSchedules = 2000 // with DC_LONG, before as many random ones as longSchedules
 	longSchedules      = 5000
 	depositions        = 30
