@@ -99,29 +99,6 @@ type KVTxnResult struct {
 	Reads     []KVRead // one for each get, in order
 }
 
-// KVScan says which rows to scan; empty bounds are none.
-type KVScan struct {
-	From, To, Prefix  string
-	After             string      // in the order of the scan
-	Match             string      // a regular expression (RE2) for values
-	Start, End        string      // routes: only rows of the ranges from one bound on and before the other
-	At                dc.Revision // 0: now
-	Limit             uint64
-	KeysOnly, Reverse bool
-	SkipDenied        bool // leaving out rows that the caller may not read is no error
-
-	// Index selects present rows by a JSON index, and leaves out without an error those that the caller may not read.
-	// From and To are then texts of values (jsonfield.Bounds), and rows come in the order of values and then keys.
-	Index string
-	// Value, in place of From and To, selects the rows with one value (jsonfield.Matches), in key order.
-	Value string
-	// AfterValue is the value of the row After in a range of an index. Without After, all its rows are passed.
-	AfterValue jsonfield.Value
-
-	lookup *dcpb.KVLookup // made of the three, and of From, To and After, which are then empty
-	denied bool           // some were left out
-}
-
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
 // table that was dropped meanwhile answers dc.NotFound and forgets the descriptor. Which group has a row it finds out by itself (kv_route.go).
 type KV struct {

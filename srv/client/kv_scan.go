@@ -98,6 +98,29 @@ func listInTurns(
 	return found, cut.check()
 }
 
+// KVScan says which rows to scan; empty bounds are none.
+type KVScan struct {
+	From, To, Prefix  string
+	After             string      // in the order of the scan
+	Match             string      // a regular expression (RE2) for values
+	Start, End        string      // routes: only rows of the ranges from one bound on and before the other
+	At                dc.Revision // 0: now
+	Limit             uint64
+	KeysOnly, Reverse bool
+	SkipDenied        bool // leaving out rows that the caller may not read is no error
+
+	// Index selects present rows by a JSON index, and leaves out without an error those that the caller may not read.
+	// From and To are then texts of values (jsonfield.Bounds), and rows come in the order of values and then keys.
+	Index string
+	// Value, in place of From and To, selects the rows with one value (jsonfield.Matches), in key order.
+	Value string
+	// AfterValue is the value of the row After in a range of an index. Without After, all its rows are passed.
+	AfterValue jsonfield.Value
+
+	lookup *dcpb.KVLookup // made of the three, and of From, To and After, which are then empty
+	denied bool           // some were left out
+}
+
 // Scan calls fn for each row in key order, until it returns an error. All groups are read at once.
 //
 // A table with history is scanned as of one revision, and the scan goes on when leaders are lost; dc.Stale if the revision is not kept. Without history, each
@@ -114,7 +137,9 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 		if err != nil {
 			return k.named(ctx, t, err)
 		}
-		if again || len(l.runs) > 1 && s.lookup == nil || s.At != 0 || s.Start+s.End != "" || !l.modern && s.After+s.Match != "" { // this also waits out an election
+		needsRevision := s.At != 0 || len(l.runs) > 1 && s.lookup == nil
+		// Preparing also waits out an election.
+		if again || needsRevision || s.Start+s.End != "" || !l.modern && s.After+s.Match != "" {
 			if l, err = k.prepare(ctx, t, &s); err != nil {
 				return err
 			}
