@@ -97,7 +97,8 @@ func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.
 	case <-ctx.Done():
 	}
 	reply, _, err = s.changes(ctx, &dcpb.KVChangesRequest{
-		Header: r.Header, Table: r.Table, From: reply.From, Prefix: r.Prefix, Spans: r.Spans, TablePerm: r.TablePerm,
+		Header: r.Header, Table: r.Table, From: reply.From, After: reply.After, Prefix: r.Prefix, Spans: r.Spans,
+		TablePerm: r.TablePerm,
 	})
 	return reply, err
 }

@@ -64,10 +64,10 @@ type search struct {
 // trySearch fills in the reply from one view. Before it chooses a position, it waits for values that are being
 // replaced, and for prepared transactions, which may have been acknowledged already.
 func (t *term) trySearch(ctx context.Context, q *search) error {
-	r, isFirst := q.request, q.reply.Position == 0
-	read := wideRead{op: opSearch, header: r.Header, table: r.Table, wanted: func([]byte) bool { return isFirst }}
-	if isFirst {
-		read.replaced = func(k replace.Key) bool { return k.Table == r.Table }
+	r := q.request
+	read := wideRead{op: opSearch, header: r.Header, table: r.Table}
+	if q.reply.Position == 0 {
+		read.wanted, read.replaced = anyKey, func(k replace.Key) bool { return k.Table == r.Table }
 	}
 	return t.viewAcknowledged(ctx, read, func(rd kv.Rows, table *kv.Table) error {
 		if err := q.open(rd, table); err != nil {

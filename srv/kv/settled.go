@@ -24,8 +24,8 @@ type wideRead struct {
 	op       string
 	header   *dcpb.Header
 	table    uint64
-	at       uint64 // a revision; 0: now
-	wanted   func(key []byte) bool
+	at       uint64                 // a revision; 0: now
+	wanted   func(key []byte) bool  // the keys whose transactions it waits for; may be nil
 	replaced func(replace.Key) bool // the values whose replacement it waits for; may be nil
 }
 
@@ -36,7 +36,7 @@ func anyKey([]byte) bool { return true }
 func (s *Service) viewSettled(ctx context.Context, r wideRead, fn func(kv.Rows, *kv.Table) error) error {
 	release := func() {}
 	defer func() { release() }()
-	for round := 0; ; round++ {
+	for round, began := 0, time.Now(); ; round++ {
 		open, err := s.tryView(ctx, r, func(rd kv.Rows, t *kv.Table) error {
 			release()
 			return fn(rd, t)
@@ -44,7 +44,10 @@ func (s *Service) viewSettled(ctx context.Context, r wideRead, fn func(kv.Rows, 
 		if len(open) == 0 {
 			return err
 		}
-		release()
+		if release(); round > 1 && time.Since(began) > dc.MaxKVHold+intentWait {
+			return dc.Errorf(dc.Unavailable, r.op, "", "transactions that wait for group %s keep locking its rows",
+				dc.GroupID(open[0].Coordinator))
+		}
 		t, err := s.termOf(dc.GroupID(r.header.GetGroup()))
 		if err != nil {
 			return err
@@ -69,7 +72,7 @@ func (s *Service) tryView(
 		defer viewTaken()
 	}
 	err = s.view(ctx, r.op, r.header, r.table, func(rd kv.Rows, t *kv.Table) error {
-		if viewTaken(); t.Record.Prepared > 0 {
+		if viewTaken(); t.Record.Prepared > 0 && r.wanted != nil {
 			isLater := func(intent *command.KVIntent) bool { return r.at != 0 && intent.Floor >= r.at }
 			open = slices.DeleteFunc(kv.Pending(rd, r.table, r.wanted), isLater)
 		}
@@ -94,7 +97,7 @@ func (s *Service) viewAcknowledged(ctx context.Context, r wideRead, fn func(kv.R
 	if err != nil {
 		return err
 	}
-	r.wanted = func([]byte) bool { return false }
+	r.wanted = nil
 	_, err = s.tryView(ctx, r, fn)
 	return err
 }

@@ -3,6 +3,7 @@ package replace
 import (
 	"context"
 	"hash/maphash"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,6 +48,7 @@ type writer struct {
 type reader struct {
 	ticket uint64
 	reads  func(Key) bool
+	passed []*value // earlier replacements that wait for it all the same
 	done   chan struct{}
 }
 
@@ -66,9 +68,16 @@ func (t *Tracker) Step(ctx context.Context, key Key, id uint64) (done func(), er
 	earlier := t.readersBeforeLocked(key)
 	done = t.stepLocked(key, id)
 	t.mu.Unlock()
-	if err := await(ctx, earlier, nil); err != nil {
-		done()
-		return nil, err
+	for len(earlier) > 0 { // see ReadMany for why more may come
+		if err := await(ctx, earlier, nil); err != nil {
+			done()
+			return nil, err
+		}
+		t.mu.Lock()
+		if earlier = nil; t.open[key] != nil {
+			earlier = t.readersBeforeLocked(key)
+		}
+		t.mu.Unlock()
 	}
 	return done, nil
 }
@@ -130,6 +139,10 @@ func (t *Tracker) Unfinished(key Key, since Mark) bool {
 // Read waits until no key for which reads is true is being replaced, for at most dc.MaxReplaceTime. New replacements
 // of those keys wait until done is called, which may be called more than once. reads must be quick.
 func (t *Tracker) Read(ctx context.Context, reads func(Key) bool) (done func(), err error) {
+	return t.read(ctx, reads, false)
+}
+
+func (t *Tracker) read(ctx context.Context, reads func(Key) bool, passes bool) (done func(), err error) {
 	r := &reader{reads: reads, done: make(chan struct{})}
 	t.mu.Lock()
 	t.ticket++
@@ -138,7 +151,8 @@ func (t *Tracker) Read(ctx context.Context, reads func(Key) bool) (done func(), 
 		t.readers = map[*reader]struct{}{}
 	}
 	t.readers[r] = struct{}{}
-	earlier := t.openLocked(reads)
+	earlier, passed := t.openLocked(reads, passes)
+	r.passed = passed
 	t.mu.Unlock()
 	done = sync.OnceFunc(func() {
 		t.mu.Lock()
@@ -154,32 +168,46 @@ func (t *Tracker) Read(ctx context.Context, reads func(Key) bool) (done func(), 
 }
 
 // ReadMany is Read for many keys. It first waits for the present replacements without holding up new ones, so that
-// one slow writer and one scan do not stop all the writers of a table.
+// one slow writer and one scan do not stop all the writers of a table. It goes ahead of a replacement that
+// still waits for an earlier reader, which may be a transaction that this scan holds back.
 func (t *Tracker) ReadMany(ctx context.Context, reads func(Key) bool) (done func(), err error) {
 	t.mu.Lock()
-	present := t.openLocked(reads)
+	present, _ := t.openLocked(reads, true)
 	t.mu.Unlock()
 	if err := awaitWriters(ctx, present); err != nil {
 		return nil, err
 	}
-	return t.Read(ctx, reads)
+	return t.read(ctx, reads, true)
 }
 
 func (t *Tracker) slot(key Key) uint64 { return maphash.Comparable(seed, key) % uint64(len(t.ended)) }
 
-func (t *Tracker) openLocked(reads func(Key) bool) (ends []chan struct{}) {
+func (t *Tracker) openLocked(reads func(Key) bool, passes bool) (ends []chan struct{}, passed []*value) {
 	for key, v := range t.open {
-		if reads(key) {
+		switch {
+		case !reads(key):
+		case passes && t.hasOlderReaderLocked(key, v):
+			passed = append(passed, v)
+		default:
 			ends = append(ends, v.done)
 		}
 	}
-	return ends
+	return ends, passed
+}
+
+func (t *Tracker) hasOlderReaderLocked(key Key, v *value) bool {
+	for r := range t.readers {
+		if r.ticket < v.ticket && r.reads(key) {
+			return true
+		}
+	}
+	return false
 }
 
 func (t *Tracker) readersBeforeLocked(key Key) (ends []chan struct{}) {
 	v := t.open[key]
 	for r := range t.readers {
-		if (v == nil || r.ticket < v.ticket) && r.reads(key) {
+		if (v == nil || r.ticket < v.ticket || slices.Contains(r.passed, v)) && r.reads(key) {
 			ends = append(ends, r.done)
 		}
 	}

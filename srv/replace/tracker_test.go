@@ -181,3 +181,25 @@ func TestANewLeaderWaitsForWritersToFindIt(t *testing.T) {
 		}
 	})
 }
+
+func TestAScanGoesAheadOfAReplacementThatWaitsForAReader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, start, stepped := &replace.Tracker{}, time.Now(), make(chan time.Duration)
+		transaction, _ := tr.Read(t.Context(), only(row))
+		go func() {
+			step(t, tr, row, 1)
+			stepped <- time.Since(start)
+		}()
+		synctest.Wait()
+		scan, err := tr.ReadMany(t.Context(), only(row))
+		if err != nil || time.Since(start) > 0 {
+			t.Fatalf("the scan waited for %v: %v", time.Since(start), err)
+		}
+		transaction()
+		time.AfterFunc(time.Millisecond, scan)
+		if got := <-stepped; got != time.Millisecond {
+			t.Errorf("the writer went on after %v, want when the scan had its view", got)
+		}
+		tr.End(row, 1)
+	})
+}
