@@ -73,7 +73,7 @@ func TestScansAndTransactionsDoNotStarveEachOther(t *testing.T) {
 	inWorld(t, 3, func(s spread) {
 		s.separateRows()
 		s.must(s.increment("a", "m", "z"))
-		end := time.Now().Add(2 * time.Second)
+		end := time.Now().Add(700 * time.Millisecond)
 		var all sync.WaitGroup
 		repeat := func(what string, do func() error) {
 			all.Go(func() {

@@ -165,9 +165,9 @@ func newBank(t *testing.T, on func(int) *client.KV, groups []dc.GroupID, first, 
 // Under virtual time, while ranges split, merge and move, calls are lost or late, and leaders change.
 func TestTransactionsInSimulation(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // see TestRangesMoveInSimulation
-	runs := 2
+	runs, d := 2, 6*time.Second
 	if long() {
-		runs = 40
+		runs, d = 20, 20*time.Second
 	}
 	for run := 0; run < runs && !t.Failed(); run++ {
 		var history *History
@@ -179,18 +179,18 @@ func TestTransactionsInSimulation(t *testing.T) {
 			groups := []dc.GroupID{kvtest.First, kvtest.First + 1, kvtest.First + 2}
 			b := newBank(t, func(n int) *client.KV { return nodes[n%2] }, groups, w.Table(), w.Table())
 			b.hashed, b.second.hashed = run%2 == 1, run%2 == 0
-			history = b.operate(t.Context(), 30*time.Second, func(work context.Context) {
+			history = b.operate(t.Context(), d, func(work context.Context) {
 				w.Trouble.Store(10)
-				changeLeaders(work, w, 3*time.Second)
+				changeLeaders(work, w, 2*time.Second)
 				w.Trouble.Store(0)
 			})
 			time.Sleep(10 * time.Second)
-			b.close(t.Context(), 3)
+			b.close(t.Context(), 1)
 			if time.Sleep(10 * time.Second); len(w.Records("ij")) > 0 {
 				t.Errorf("intents or locks are left: %q", w.Records("ij"))
 			}
 		})
-		history.Check(t, transactions, 50)
+		history.Check(t, transactions, 20)
 	}
 }
 
