@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -58,9 +59,17 @@ func (k *KV) commit(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, er
 	}
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
+	// A retry that ran into the deadline would leave the outcome unknown, and hide the reason of the refusals.
+	deadline, _ := ctx.Deadline()
+	retries, stop := context.WithTimeout(ctx, time.Until(deadline)*7/8)
+	defer stop()
+	var refusal error
 	var wrong map[uint64]*kvLayout
 	for d := (detour{}); ; {
-		plan, err := k.planTxn(ctx, t, x, wrong)
+		plan, err := k.planTxn(retries, t, x, wrong)
+		if refusal != nil && retries.Err() != nil {
+			err = d.again(retries, refusal)
+		}
 		if err != nil {
 			return KVTxnResult{}, err
 		}
@@ -69,7 +78,8 @@ func (k *KV) commit(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, er
 			return plan.result(x, res), nil
 		}
 		if wrongEpoch(err) {
-			err, wrong = d.again(ctx, err), plan.layouts
+			refusal, wrong = err, plan.layouts
+			err = d.again(retries, refusal)
 		}
 		if err != nil {
 			return KVTxnResult{}, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -165,6 +166,10 @@ func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refused
 	res, err := a.carry(ctx, g, c)
 	if res.GetRefusal() == nil {
 		a.asked = append(a.asked, g)
+	}
+	if errors.Is(err, dc.Unavailable) { // its text would call the outcome unknown
+		err = dc.Errorf(dc.Unavailable, "", "",
+			"group %s has no leader, or the rows stay locked there; see dcctl status", dc.GroupID(g))
 	}
 	if err != nil {
 		return c.Parts[0].Txn.Table, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -53,8 +54,12 @@ func (s spread) settledAt(want string) {
 
 // The steps are the moments before and after two prepares, the decision, two finishes and the outcome's deletion.
 func TestATransactionSurvivesACrashAtEachStep(t *testing.T) {
+	crashes := [][]int{{0, 1, 2}}
+	if os.Getenv("DC_LONG") != "" {
+		crashes = append(crashes, []int{0}, []int{1}, []int{2})
+	}
 	for step := range int32(12) {
-		for _, victims := range [][]int{{0}, {1}, {2}, {0, 1, 2}} {
+		for _, victims := range crashes {
 			for _, retries := range []bool{true, false} {
 				t.Run(fmt.Sprint(step, victims, retries), func(t *testing.T) {
 					inWorld(t, 3, func(s spread) { s.crashAt(step, victims, retries) })
@@ -166,7 +171,10 @@ func TestAGroupWithoutALeaderBlocksOnlyWhatItMust(t *testing.T) {
 			}
 		}
 		s.w.Groups[1].Resign()
-		names(s.increment("a", "m", "z"), home+1)
+		err := s.increment("a", "m", "z")
+		if names(err, home+1); strings.Contains(fmt.Sprint(err), "unknown") {
+			s.Errorf("an aborted transaction: %v", err)
+		}
 		s.must(s.increment("a", "z"))
 		s.w.Groups[1].Lead()
 		s.w.Intercept.Store(new(func(c *command.KVCommand) error {

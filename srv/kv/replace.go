@@ -49,10 +49,11 @@ func (s *Service) step(ctx context.Context, h *dcpb.Header, c *command.KVPut, id
 
 // checkStep waits for a row that a transaction has locked. The put will wait too, and must not succeed unrecorded.
 func (s *Service) checkStep(ctx context.Context, h *dcpb.Header, c *command.KVPut) error {
-	if err := s.checkChange(ctx, "kv.put", h, c); !errors.Is(err, dc.WrongEpoch) {
+	t := s.leaders.Of(dc.GroupID(h.GetGroup()))
+	if err := s.checkChange(ctx, "kv.put", h, c); !errors.Is(err, dc.WrongEpoch) || t == nil {
 		return err
 	}
-	release, err := s.holdRows(ctx, dc.GroupID(h.GetGroup()), namedBy(c))
+	release, err := t.await(ctx, t.queue.enter(using, namedBy(c)))
 	if err != nil {
 		return err
 	}

@@ -178,15 +178,6 @@ func (s *Service) awaitRows(ctx context.Context, g dc.GroupID, rows func() rowSe
 	return t.await(ctx, t.queue.enter(using, rows()))
 }
 
-// holdRows is like awaitRows, but it always holds the rows, and also against decisions.
-func (s *Service) holdRows(ctx context.Context, g dc.GroupID, rows rowSet) (release func(), err error) {
-	t, err := s.termOf(g)
-	if err != nil {
-		return nil, err
-	}
-	return t.await(ctx, t.queue.enter(holding, rows))
-}
-
 // awaitExpiry gives rows a chance to expire that one transaction after another locks.
 func (t *term) awaitExpiry(ctx context.Context) (release func()) {
 	ctx, cancel := context.WithTimeout(ctx, expiryWait)
