@@ -184,3 +184,16 @@ func TestAnIntentEndsWhenItsRowsAreGone(t *testing.T) {
 		})
 	}
 }
+
+func TestTheListOfIntentsIsBounded(t *testing.T) {
+	for _, full := range [][]*command.KVIntent{
+		slices.Repeat([]*command.KVIntent{{}}, dc.MaxKVPrepared),
+		slices.Repeat([]*command.KVIntent{{Tables: slices.Repeat([]uint64{1 << 55}, 1024)}}, 128),
+	} {
+		run := storagetest.New(New())
+		run.Edit(func(tx storage.Tx) { tx.Set(preparedListKey, encode(&command.KVIntents{Intents: full})) })
+		if res := must(t, run, preparePut("t", "a", "1")); !errors.Is(res.Refusal.Err(), dc.WrongEpoch) {
+			t.Errorf("a prepare beside %d intents: %v", len(full), res)
+		}
+	}
+}

@@ -17,6 +17,9 @@ type IntentsChanged struct {
 // preparedListKey has all intents in one record. A scan for them would pass the tombstones of the finished ones.
 var preparedListKey = []byte{rowPrepared}
 
+// maxPreparedListBytes keeps that record within the size that a shard stores. It is part of the format.
+const maxPreparedListBytes = dc.MiB
+
 func preparedKey(id []byte) []byte { return append([]byte{rowPrepared}, id...) }
 
 // lockKey is the same for a row and all its columns, since a change of one of them examines the others.
@@ -71,7 +74,7 @@ func (t *Table) notLocked(op string, key []byte) error {
 func (a applier) prepare(c *command.KVPrepare) *command.KVResult {
 	a.finishAll(c.Finish)
 	intents := Prepared(a.tx)
-	if len(intents) >= dc.MaxKVPrepared {
+	if len(intents) >= dc.MaxKVPrepared || (&command.KVIntents{Intents: intents}).SizeVT() > maxPreparedListBytes {
 		return Refused(0, dc.Errorf(dc.WrongEpoch, opTxn, "",
 			"%d transactions are in progress in the group (MaxKVPrepared)", len(intents)))
 	}
