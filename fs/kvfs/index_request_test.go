@@ -90,7 +90,9 @@ func FuzzParseSearch(f *testing.F) {
 }
 
 func TestIndexScansRefuseWordsThatWouldBeIgnored(t *testing.T) {
-	for _, bad := range []string{"after-value=a", "index=", "index=i value=a after-value=b", "index=i key=k"} {
+	for _, bad := range []string{
+		"after-value=a", "index=", "index=i value=a after-value=b", "index=i key=k", "index=i at=3",
+	} {
 		if _, err := parseScan([]byte(bad)); !errors.Is(err, dc.Invalid) {
 			t.Errorf("%q: got %v, want EINVAL", bad, err)
 		}

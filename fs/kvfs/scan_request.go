@@ -41,6 +41,8 @@ func parseScan(request []byte) (scanRequest, error) {
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume can only be used with format=json")
 	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= can only be combined with keys-only and format=")
+	case r.Index != "" && r.At != 0:
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "an index has no history: leave out either at= or index=")
 	case r.AfterValue != "" && (r.Index == "" || r.Value != ""):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "after-value= needs index=, and cannot be combined with value=")
 	}
