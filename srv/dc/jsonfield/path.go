@@ -74,12 +74,15 @@ func endsName(r rune) bool { return r <= ' ' || strings.ContainsRune(`.[]"',|*`,
 // values. There are none if doc is not JSON, or has more than dc.MaxKVIndexValues.
 func (p Path) Values(doc []byte) (values []Value) {
 	p.find(document(doc), func(raw []byte) {
-		if v, ok := encode(raw); ok {
-			values = append(values, v)
+		if len(values) > dc.MaxKVIndexValues {
+			return
+		}
+		v, ok := encode(raw)
+		if i, seen := slices.BinarySearch(values, v); ok && !seen {
+			values = slices.Insert(values, i, v)
 		}
 	})
-	slices.Sort(values)
-	if values = slices.Compact(values); len(values) > dc.MaxKVIndexValues {
+	if len(values) > dc.MaxKVIndexValues {
 		return nil
 	}
 	return values
