@@ -190,12 +190,11 @@ func (s *stage) buildIndex(ix *command.KVIndex) {
 	more, size := false, 0
 	span := storage.Span{Start: tablePrefix(s.id), End: append(bytes.Clone(ix.Last), 0)}
 	for k, v := range walk(s.tx, []storage.Span{span}, ix.Cursor) {
-		if more = len(page) == buildRows || size+s.entryBytes >= buildBytes; more {
+		if more = len(page) == buildRows || size >= buildBytes; more {
 			break
 		}
 		r := stagedRow{stored: bytes.Clone(k), row: decodeRow(bytes.Clone(v))}
-		page, size = append(page, r), size+len(k)+len(v)
-		s.weighEntries(k, r.row)
+		page, size = append(page, r), size+len(k)+len(v)+s.arrayBytes(k, r.row, ix)
 	}
 	for _, r := range page {
 		noteReaders(ix, r.row)
@@ -259,7 +258,7 @@ func (s *stage) indexRecord(rec *command.KVRecord, before []byte, was bool) {
 	var old, now *command.KVRow
 	if was {
 		old = decodeRow(before)
-		s.weighEntries(rec.Key, old)
+		s.entryBytes += len(old.Value) + s.arrayBytes(rec.Key, old, s.Record.Indexes...)
 	}
 	if !rec.Gone {
 		now = decodeRow(rec.Value)

@@ -68,21 +68,51 @@ func (s *stage) updateEntries(ix *command.KVIndex, stored []byte, old, now *comm
 // entryOverheadBytes is what an entry counts for beside its row's key.
 const entryOverheadBytes = 64
 
-// weighEntries adds the entries of a row with arrays to s.entryBytes. Each repeats the row's key, so they can be far
-// larger than the command. Those of one change never reach dc.MaxKVIndexWriteBytes.
-func (s *stage) weighEntries(key []byte, row *command.KVRow) {
-	for _, ix := range s.Record.Indexes {
+// arrayBytes returns the size of the entries that arrays add to a row's first. Each repeats the row's key, so they can
+// be far larger than the command. Those of one change never reach dc.MaxKVIndexWriteBytes.
+func (t *Table) arrayBytes(key []byte, row *command.KVRow, indexes ...*command.KVIndex) (n int) {
+	for _, ix := range indexes {
 		if !ix.Spec.Text && bytes.IndexByte(row.GetValue(), '[') >= 0 {
-			s.entryBytes += max(0, len(s.indexValues(ix, row))-1) * (len(key) + entryOverheadBytes)
+			n += max(0, len(t.indexValues(ix, row))-1) * (len(key) + entryOverheadBytes)
 		}
+	}
+	return n
+}
+
+// estimateEntries adds an upper bound of arrayBytes to s.entryBytes. It parses nothing, because a transaction can
+// change one large row hundreds of times.
+func (s *stage) estimateEntries(key []byte, row *command.KVRow) {
+	if _, rest, hasArray := bytes.Cut(row.GetValue(), []byte("[")); hasArray {
+		values := min(bytes.Count(rest, []byte(",")), dc.MaxKVIndexValues)
+		s.entryBytes += values * len(s.Record.Indexes) * (len(key) + entryOverheadBytes)
 	}
 }
 
+// checkEntries counts exactly only if the estimate is over the limit.
 func (s *stage) checkEntries(op string) error {
 	if s.entryBytes <= dc.MaxKVIndexWriteBytes {
 		return nil
 	}
-	return dc.Errorf(dc.TooLarge, op, "",
-		"the arrays in these rows need more than %d MiB of index entries (MaxKVIndexWriteBytes); change fewer at once",
-		dc.MaxKVIndexWriteBytes/dc.MiB)
+	n := 0
+	for _, r := range s.rows.all {
+		key := pathOf(r.stored)
+		n += s.arrayBytes(key, r.old, s.Record.Indexes...) + s.arrayBytes(key, r.row, s.Record.Indexes...)
+		if n > dc.MaxKVIndexWriteBytes {
+			return tooMuchToIndex(op, "the index entries for the arrays in these rows")
+		}
+	}
+	return nil
+}
+
+// checkReplaced bounds the old values that a command keeps in memory and parses. It follows each staged change.
+func (s *stage) checkReplaced(op string) error {
+	if s.rows.oldBytes > dc.MaxKVIndexWriteBytes {
+		return tooMuchToIndex(op, "the old values of these indexed rows")
+	}
+	return nil
+}
+
+func tooMuchToIndex(op, what string) error {
+	return dc.Errorf(dc.TooLarge, op, "", "%s exceed %d MiB (MaxKVIndexWriteBytes); change fewer rows at once",
+		what, dc.MaxKVIndexWriteBytes/dc.MiB)
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
 	"missingos/storage/command"
@@ -122,6 +124,14 @@ func TestArraysCountTowardsTheSizeOfACommand(t *testing.T) {
 	if _, err := do(g.source, loadOfEqual(dir, 70, array+"]")); !errors.Is(err, dc.TooLarge) {
 		t.Errorf("a load of 70 MiB of entries: %v", err)
 	}
+	rename := &command.KVRename{Table: table, From: []byte("d"), To: []byte(dir + "d")}
+	land := &command.KVLand{Source: 2, Dir: true, Intent: &command.KVLend{Id: 1, Rename: rename}}
+	for _, p := range loadOfEqual("/", 70, array+"]").Rows {
+		land.Rows = append(land.Rows, &command.KVPair{Key: p.Key, Value: encode(&command.KVRow{Value: p.Value})})
+	}
+	if receipt := must(t, g.source, land).Receipt; receipt.Kind != uint32(dc.TooLarge) {
+		t.Errorf("a rename from another group with as many: %v", receipt)
+	}
 	var tell *command.KVTell
 	look(g.source, func(r Rows) { tell, _ = Telling(r, 1, table) })
 	must(t, g.target, tell)
@@ -135,4 +145,54 @@ func TestArraysCountTowardsTheSizeOfACommand(t *testing.T) {
 		must(t, g.source, &command.KVPurge{Table: table, Start: []byte("m")})
 		wantIndexed(t, g.source, 1+left*dc.MaxKVIndexValues)
 	}
+}
+
+func TestOneCommandQueuesMoreKeysThanFitIntoARecord(t *testing.T) {
+	const rows = 600
+	run, long := storagetest.New(New()), strings.Repeat(strings.Repeat("z", 249)+"/", 16)
+	index := &command.KVSetTable{Table: table, CreateIndex: &command.KVIndexSpec{Name: "i", Text: true}}
+	must(t, run, index, loadOfEqual("d/", rows, "word"),
+		&command.KVRename{Table: table, From: []byte("d"), To: []byte(long + "d")})
+	var x TextIndex
+	look(run, func(r Rows) {
+		open, _ := Open(r, "", table)
+		x = open.Texts()[0]
+		if keys := slices.Collect(x.PendingKeys()); len(keys) != 3*rows {
+			t.Errorf("%d keys are queued, want %d", len(keys), 3*rows)
+		}
+	})
+	must(t, run, &command.KVTextUpdate{Table: table, Index: x.Spec.Id, Taken: x.Pending()})
+	look(run, func(r Rows) {
+		for k := range r.Scan(keysUnder([]byte{rowTextQueue})) {
+			t.Errorf("record %q of the queue is left", k)
+		}
+	})
+}
+
+func TestReplacedValuesCountTowardsTheSizeOfACommand(t *testing.T) {
+	run, large := storagetest.New(New()), strings.Repeat("x", dc.MaxValueBytes)
+	load, txn := loadOfEqual("k", dc.MaxKVIndexWriteBytes/dc.MaxValueBytes+1, "1"), &command.KVTxn{Table: table}
+	for _, p := range load.Rows {
+		must(t, run, put(string(p.Key), large))
+		txn.Then = append(txn.Then, &command.KVAction{Key: p.Key, Act: &command.KVAction_Delete{Delete: true}})
+	}
+	must(t, run, jsonIndex("i", "."))
+	for _, c := range []proto.Message{load, txn} {
+		if _, err := do(run, c); !errors.Is(err, dc.TooLarge) {
+			t.Errorf("%T: got %v, want %v", c, err, dc.TooLarge)
+		}
+	}
+	must(t, run, &command.KVSetTable{Table: table, DropIndex: new("i")}, load)
+}
+
+func TestAValueIsNotParsedForEachActionOnIt(t *testing.T) {
+	const elements, actions = 2000, 100
+	run, txn := storagetest.New(New()), &command.KVTxn{Table: table}
+	must(t, run, jsonIndex("i", "."), put("k", "[0"+strings.Repeat(",12", elements)+"]"))
+	action := &command.KVAction{Key: []byte("k"), Act: &command.KVAction_Append{Append: []byte(" ")}}
+	txn.Then = slices.Repeat([]*command.KVAction{action}, actions)
+	if n := testing.AllocsPerRun(1, func() { must(t, run, txn) }); n > elements*actions/2 {
+		t.Errorf("%.0f allocations", n)
+	}
+	wantIndexed(t, run, 2)
 }

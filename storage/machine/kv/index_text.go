@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"iter"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -22,7 +23,10 @@ type TextQueued struct {
 // TextIndexed is emitted when keys are taken from it.
 type TextIndexed struct{ Table uint64 }
 
-// queueText adds a row to the queue. flushTextQueues writes one record for all rows of the command.
+// queueRecordKeys keeps a record of the longest keys below storage.MaxRowValueBytes. It is part of the format.
+const queueRecordKeys = 256
+
+// queueText adds a row to the queue. flushTextQueues writes the rows of the command together.
 func (s *stage) queueText(ix *command.KVIndex, stored []byte) {
 	if s.textKeys == nil {
 		s.textKeys = map[uint64][][]byte{}
@@ -41,9 +45,10 @@ func (s *stage) flushTextQueues() {
 		return
 	}
 	for _, ix := range s.Record.Indexes {
-		if keys := s.textKeys[ix.Spec.Id]; len(keys) > 0 {
-			at := s.Text(ix).queueKey(ix.Queue.Queued - uint64(len(keys)))
-			s.tx.Set(at, encode(&command.KVTextKeys{AtMs: s.tx.Clock(), Keys: keys}))
+		at := ix.Queue.GetQueued() - uint64(len(s.textKeys[ix.Spec.Id]))
+		for keys := range slices.Chunk(s.textKeys[ix.Spec.Id], queueRecordKeys) {
+			s.tx.Set(s.Text(ix).queueKey(at), encode(&command.KVTextKeys{AtMs: s.tx.Clock(), Keys: keys}))
+			at += uint64(len(keys))
 		}
 	}
 	s.textKeys = nil

@@ -163,6 +163,9 @@ func (s *stage) land(c *command.KVLand) (*command.KVResult, error) {
 			return nil, err
 		}
 	}
+	if err := s.checkEntries("kv.rename"); err != nil {
+		return nil, err
+	}
 	return &command.KVResult{}, s.checkLanding(c)
 }
 

@@ -33,6 +33,9 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 			return nil, err
 		}
 		s.write(p.Key, p.Value, old, true, c.Owner)
+		if err := s.checkReplaced(op); err != nil {
+			return nil, err
+		}
 	}
 	s.packing = s.version > 2 && len(rows) >= packRows && s.packable()
 	return &command.KVResult{}, s.checkRows(op, before)

@@ -21,7 +21,7 @@ type Resized struct {
 type stage struct {
 	*Table
 	applier
-	entryBytes int // see weighEntries
+	entryBytes int // the work on indexes, which ends a batch: entries for arrays, and old values to parse
 
 	state     *command.KVState
 	changed   bool // a revision is taken for the staged rows
@@ -124,8 +124,6 @@ func (a applier) revisionAfter(state *command.KVState) uint64 {
 func (s *stage) set(key []byte, r *command.KVRow) {
 	old := s.row(key)
 	s.lastRow.row = r
-	s.weighEntries(key, old)
-	s.weighEntries(key, r)
 	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
 	if s.Record.HistoryMs > 0 || s.Record.Versions > 1 {
 		s.undoBytes += len(old.GetValue())
@@ -135,6 +133,13 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 	}
 	if r != nil && !r.Dir {
 		s.count(key, 1, int64(len(key)+len(r.Value)))
+	}
+	if len(s.Record.Indexes) == 0 {
+		old = nil // only indexes need it to stay in memory
+	} else {
+		s.entryBytes += len(old.GetValue())
+		s.estimateEntries(key, old)
+		s.estimateEntries(key, r)
 	}
 	if s.rows.put(s.lastRow.stored, old, r) != nil {
 		s.countBelow(key, -1)

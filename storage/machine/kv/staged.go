@@ -11,7 +11,7 @@ import (
 type stagedRow struct {
 	stored []byte
 	row    *command.KVRow
-	old    *command.KVRow // what is stored
+	old    *command.KVRow // what is stored, if the table has indexes
 }
 
 // bytes is about what the row takes in a pack.
@@ -21,6 +21,8 @@ func (r stagedRow) bytes() int { return len(r.stored) - tableBytes + len(r.row.V
 type stagedRows struct {
 	all    []stagedRow
 	places map[string]int // nil while all is sorted
+
+	oldBytes int // of the values in stagedRow.old
 }
 
 // find gives nil for a row that is not staged.
@@ -58,5 +60,6 @@ func (s *stagedRows) put(stored []byte, old, r *command.KVRow) (was *command.KVR
 		s.places[string(stored)] = len(s.all)
 	}
 	s.all = append(s.all, stagedRow{stored, r, old})
+	s.oldBytes += len(old.GetValue())
 	return nil
 }

@@ -59,6 +59,9 @@ func (s *stage) branch(c *command.KVTxn, actions []*command.KVAction, res *comma
 		if err := s.act(a, c.Owner, len(actions) == 1, res); err != nil {
 			return err
 		}
+		if err := s.checkReplaced(opTxn); err != nil {
+			return err
+		}
 	}
 	if len(actions) == 1 { // it was checked before it was staged
 		return nil
