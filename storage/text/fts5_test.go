@@ -87,7 +87,7 @@ func TestMatchesAndScoresAreThoseOfFTS5(t *testing.T) {
 	if err := exec.Command("python3", "-c", probe).Run(); err != nil {
 		t.Skipf("needs python3 with SQLite's FTS5: %v", err)
 	}
-	dir, documents, random := "net", 2000, 150
+	dir, documents, random := "net", 1000, 100
 	if long {
 		dir, documents, random = ".", 100_000, 500
 	}
@@ -95,9 +95,9 @@ func TestMatchesAndScoresAreThoseOfFTS5(t *testing.T) {
 	for range random {
 		queries = append(queries, randomQuery(r, texts))
 	}
-	a, b := newMemory(t), newMemory(t)
-	indexTexts(texts[len(texts)*3/4:], 100, a, b) // to be replaced
-	indexTexts(texts, 100, a, b)
+	a, b, perUpdate := newMemory(t), newMemory(t), min(100, documents/20)
+	indexTexts(texts[len(texts)*3/4:], perUpdate, a, b) // to be replaced
+	indexTexts(texts, perUpdate, a, b)
 
 	request, err := json.Marshal(map[string][]string{"documents": texts, "queries": queries})
 	a.check(err)

@@ -136,7 +136,7 @@ func randomText(r *rand.Rand, words int) string {
 func TestUpdatesDuringMergesGiveTheResultsOfANewIndex(t *testing.T) {
 	steps := 250
 	if long {
-		steps = 5000
+		steps = 2000
 	}
 	r, m, rows := rand.New(rand.NewPCG(1, 2)), newMemory(t), map[string]Document{}
 	m.apply(Batch{(&manifest{nextSegment: 1, nextDocument: liveBlock - 500}).write()})

@@ -74,6 +74,7 @@ with db:
 fds = [os.open(table / ".dc/search", os.O_RDWR) for table in tables]
 print(f"{'':34} {'dcd':>14} {'FTS5':>14} {'ratio':>8}")
 report("build", timed(build_dc, fds[0]), timed(build_fts5), f"{len(texts)} rows, {sum(map(len, texts)) / 1e6:.0f} MB")
+time.sleep(4)  # for the last merges
 medians = []
 for query in QUERIES:
     error = max(abs(a / b - 1) for a, b in zip(ask_dc(fds[0], query), ask_fts5(query), strict=True))
