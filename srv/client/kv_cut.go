@@ -51,6 +51,11 @@ func (k *KV) atCut(
 		if err == nil {
 			err = read(cut)
 		}
+		if try >= freeTries && errors.Is(err, errTornRead) { // a rename may have landed in a group that was held earlier
+			maps.Copy(cut.before, cut.seen)
+			clear(cut.seen)
+			err = read(cut)
+		}
 		if cut.release(); !errors.Is(err, errTornRead) {
 			return err
 		}
@@ -64,12 +69,11 @@ func (c *kvCut) saw(g dc.GroupID, commits uint64) {
 	}
 }
 
-// check is called when all views are taken, and ends the holds.
+// check is called when all views are taken. If they agree, it ends the holds.
 func (c *kvCut) check() error {
 	if c.routes == nil {
 		return nil
 	}
-	c.release()
 	known := c.routes.knownCommits()
 	maps.Copy(known, c.seen)
 	c.routes.commits.Store(&known)
@@ -78,6 +82,7 @@ func (c *kvCut) check() error {
 			return errTornRead
 		}
 	}
+	c.release()
 	return nil
 }
 

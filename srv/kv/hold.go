@@ -58,10 +58,12 @@ func (t *term) hold(ctx context.Context, table uint64) (release func()) {
 	ctx, cancel := context.WithTimeout(ctx, drainTime)
 	defer cancel()
 	var open []*command.KVIntent
-	pending := func(rd kv.Rows, _ *kv.Table) { open = kv.Pending(rd, table, anyKey) }
+	pending := func(rd kv.Rows, _ *kv.Table) {
+		open = append(kv.Pending(rd, table, anyKey), kv.Renaming(rd, table, anyKey)...)
+	}
 	if t.awaitAhead(ctx, w) == nil && t.local(table, pending) == nil {
 		isStuck := func(intent *command.KVIntent) bool { return intent.MadeMs < t.in(-dc.MaxKVHold) }
-		_ = t.awaitIntents(ctx, slices.DeleteFunc(open, isStuck)) // the reader's view shows what is left
+		_ = t.awaitIntents(ctx, table, slices.DeleteFunc(open, isStuck)) // the reader's view shows what is left
 	}
 	return func() {
 		limit.Stop()
@@ -69,7 +71,7 @@ func (t *term) hold(ctx context.Context, table uint64) (release func()) {
 	}
 }
 
-// passHolds waits for the earlier holds of the tables of a KVPrepare or a KVDecide. Later ones wait for done.
+// passHolds waits for the earlier holds of the tables of a KVPrepare, KVDecide or KVLend. Later ones wait for done.
 func (t *term) passHolds(ctx context.Context, op proto.Message) (done func(), err error) {
 	if c, ok := op.(*command.KVDecide); ok && len(c.Id) == 0 { // all its rows are in this group
 		return func() {}, nil

@@ -37,7 +37,7 @@ func (s *Service) viewSettled(ctx context.Context, r wideRead, fn func(kv.Rows, 
 	release := func() {}
 	defer func() { release() }()
 	for round, began := 0, time.Now(); ; round++ {
-		open, err := s.tryView(ctx, r, func(rd kv.Rows, t *kv.Table) error {
+		open, err := s.tryView(ctx, r, r.at == 0, func(rd kv.Rows, t *kv.Table) error {
 			release()
 			return fn(rd, t)
 		})
@@ -54,15 +54,15 @@ func (s *Service) viewSettled(ctx context.Context, r wideRead, fn func(kv.Rows, 
 		}
 		if round%2 == 1 { // in turns, so that nobody is held back for long because of a coordinator that is down
 			release = t.hold(ctx, r.table)
-		} else if err := t.awaitIntents(ctx, open); err != nil {
+		} else if err := t.awaitIntents(ctx, r.table, open); err != nil {
 			return err
 		}
 	}
 }
 
-// tryView either runs fn, or returns the transactions that are in its way.
+// tryView either runs fn, or returns the transactions that are in its way, and if asked, such renames.
 func (s *Service) tryView(
-	ctx context.Context, r wideRead, fn func(kv.Rows, *kv.Table) error,
+	ctx context.Context, r wideRead, renames bool, fn func(kv.Rows, *kv.Table) error,
 ) (open []*command.KVIntent, err error) {
 	viewTaken := func() {}
 	if r.replaced != nil {
@@ -76,6 +76,9 @@ func (s *Service) tryView(
 			isLater := func(intent *command.KVIntent) bool { return r.at != 0 && intent.Floor >= r.at }
 			open = slices.DeleteFunc(kv.Pending(rd, r.table, r.wanted), isLater)
 		}
+		if renames && t.Record.Intents > 0 {
+			open = append(open, kv.Renaming(rd, r.table, r.wanted)...)
+		}
 		if len(open) > 0 {
 			return nil
 		}
@@ -86,19 +89,19 @@ func (s *Service) tryView(
 
 // viewAcknowledged is view, with all transactions that were acknowledged before the call. Later ones may be prepared.
 func (s *Service) viewAcknowledged(ctx context.Context, r wideRead, fn func(kv.Rows, *kv.Table) error) error {
-	open, err := s.tryView(ctx, r, fn)
+	open, err := s.tryView(ctx, r, false, fn)
 	if len(open) == 0 {
 		return err
 	}
 	t, err := s.termOf(dc.GroupID(r.header.GetGroup()))
 	if err == nil {
-		err = t.awaitIntents(ctx, open)
+		err = t.awaitIntents(ctx, r.table, open)
 	}
 	if err != nil {
 		return err
 	}
 	r.wanted = nil
-	_, err = s.tryView(ctx, r, fn)
+	_, err = s.tryView(ctx, r, false, fn)
 	return err
 }
 
@@ -121,8 +124,8 @@ func (s *Service) viewStat(ctx context.Context, r *dcpb.KVStatRequest, fn func(k
 	})
 }
 
-// awaitIntents returns when some transactions have finished. It holds nobody back.
-func (t *term) awaitIntents(ctx context.Context, intents []*command.KVIntent) error {
+// awaitIntents returns when some transactions and renames of a table have finished. It holds nobody back.
+func (t *term) awaitIntents(ctx context.Context, table uint64, intents []*command.KVIntent) error {
 	ctx, cancel := context.WithTimeout(ctx, intentWait)
 	defer cancel()
 	awaited := map[string]bool{}
@@ -132,7 +135,8 @@ func (t *term) awaitIntents(ctx context.Context, intents []*command.KVIntent) er
 	for {
 		changed := t.queue.nextChange()
 		err := t.r.Local(func(rd storage.Reader) error {
-			intents = slices.DeleteFunc(kv.Prepared(rd), func(x *command.KVIntent) bool { return !awaited[string(x.Id)] })
+			open := append(kv.Prepared(rd), kv.Renaming(rd, table, anyKey)...)
+			intents = slices.DeleteFunc(open, func(x *command.KVIntent) bool { return !awaited[string(x.Id)] })
 			return nil
 		})
 		if err != nil || len(intents) == 0 {
@@ -148,10 +152,11 @@ func (t *term) awaitIntents(ctx context.Context, intents []*command.KVIntent) er
 	}
 }
 
-// scanRead describes a scan. It includes the bounds themselves: to wait for one more row costs only time.
+// scanRead describes a scan. It goes by whole rows and includes the bounds, since a rename moves all below its key.
 func scanRead(op string, r *dcpb.KVScanRequest) wideRead {
+	prefix, from := dc.Route(r.Prefix, false), dc.Route(r.From, false)
 	wanted := func(key []byte) bool {
-		return bytes.HasPrefix(key, r.Prefix) && dc.CompareKeys(r.From, key) <= 0 &&
+		return bytes.HasPrefix(key, prefix) && dc.CompareKeys(from, key) <= 0 &&
 			(len(r.To) == 0 || dc.CompareKeys(key, r.To) <= 0)
 	}
 	return wideRead{op, r.Header, r.Table, r.At, wanted, readByScan(r)}

@@ -104,6 +104,35 @@ func TestScansAndTransactionsDoNotStarveEachOther(t *testing.T) {
 	})
 }
 
+func TestListingsShowOneNameWhileRowsAreRenamedBetweenGroups(t *testing.T) {
+	inWorld(t, 3, func(s spread) {
+		s.separateRows()
+		const rows = 8
+		var all sync.WaitGroup
+		var stop atomic.Bool
+		for i := range rows {
+			name := func(n int) string { return fmt.Sprintf("%c%d", "amz"[n*(1+i%2)%3], i) }
+			s.must(s.put(name(0), "x"))
+			all.Go(func() {
+				for n := 0; !stop.Load(); n++ {
+					if err := s.Rename(s.ctx, s.table, name(n), name(n+1), true); err != nil {
+						s.Error(err)
+						return
+					}
+				}
+			})
+		}
+		for range 5 {
+			began := time.Now()
+			if names, err := s.List(s.ctx, s.table, "", "", 0); len(names) != rows || time.Since(began) > dc.MaxKVHold/4 {
+				s.Errorf("a listing has %d of %d names after %v: %v", len(names), rows, time.Since(began), err)
+			}
+		}
+		stop.Store(true)
+		all.Wait()
+	})
+}
+
 func TestAScanThatWaitsForALostCoordinatorDelaysNobody(t *testing.T) {
 	inWorld(t, 3, func(s spread) {
 		s.separateRows()

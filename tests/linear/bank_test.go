@@ -2,6 +2,7 @@ package linear
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -17,7 +18,7 @@ import (
 
 // A bank has accounts in two tables, of which the second keeps history. Money that goes to the other table is also
 // booked on a clearing account in each, so every table adds up to zero, and so do the two clearing accounts. The first
-// table also has one token, which transactions give new names.
+// table also has one token, which transactions and renames give new names.
 type bank struct {
 	*restless // the first table
 	second    *restless
@@ -113,9 +114,16 @@ func (b *bank) pay(ctx context.Context, kv *client.KV) {
 	}
 }
 
-// passToken may repeat a step of unknown outcome, because the condition lets it happen once.
+// passToken may repeat a step of unknown outcome, because the old name is there only once.
 func (b *bank) passToken(ctx context.Context, kv *client.KV) {
 	n := b.token.Load()
+	if n%2 == 1 {
+		err := kv.Rename(ctx, b.table, tokenName(n), tokenName(n+1), true)
+		if errors.Is(err, dc.NotFound) || b.succeeded("token", err) {
+			b.token.Add(1)
+		}
+		return
+	}
 	_, err := kv.Txn(ctx, b.table, client.KVTxn{
 		If:   []client.KVCondition{{Key: tokenName(n), Present: true}},
 		Then: []client.KVAction{{Key: tokenName(n), Delete: true}, putToken(n + 1)},

@@ -151,9 +151,7 @@ func (s *stage) adopt(m *command.KVMove, g *Range) {
 	s.renew(g)
 	s.voidVerdicts()
 	s.adoptText()
-	if s.anyRanges { // its rows may have a part of a transaction that ran in one group
-		s.Record.Commits++
-	}
+	s.countCommit() // its rows may have a part of a transaction that ran in one group
 	s.Record.Rows += uint64(g.Rows)
 	s.Record.Bytes += uint64(g.Bytes)
 	s.state.Revision, s.Record.Oldest = max(s.state.Revision, m.Revision), max(s.Record.Oldest, m.Oldest)

@@ -87,6 +87,23 @@ func Intents(r storage.Reader) iter.Seq[*command.KVLend] {
 	}
 }
 
+// Renaming returns the unsettled renames of wanted rows of a table, as transactions that their targets coordinate.
+func Renaming(r storage.Reader, table uint64, wanted func(key []byte) bool) (open []*command.KVIntent) {
+	for c := range Intents(r) {
+		if c.Rename.Table == table && wanted(c.Rename.From) {
+			open = append(open, &command.KVIntent{Id: intentKey(c.Id), Coordinator: c.Target, MadeMs: c.MadeMs})
+		}
+	}
+	return open
+}
+
+// countCommit tells readers of several groups that rows have come from another group, or gone to one.
+func (s *stage) countCommit() {
+	if s.anyRanges {
+		s.Record.Commits++
+	}
+}
+
 // Landing gives the command for the target of an intent. If that is settled it has no rows, and only fetches the receipt.
 func Landing(r storage.Reader, source dc.GroupID, intent *command.KVLend) *command.KVLand {
 	c := &command.KVLand{Intent: intent, Source: uint64(source), Settled: loadState(r).Settled}
@@ -166,6 +183,7 @@ func (s *stage) land(c *command.KVLand) (*command.KVResult, error) {
 	if err := s.checkEntries("kv.rename"); err != nil {
 		return nil, err
 	}
+	s.countCommit()
 	return &command.KVResult{}, s.checkLanding(c)
 }
 
@@ -176,6 +194,7 @@ func (a applier) settle(c *command.KVSettle) (*command.KVResult, error) {
 		return &command.KVResult{}, nil
 	}
 	a.tx.Delete(intentKey(c.Id))
+	a.tx.Emit(IntentsChanged{len(Prepared(a.tx)), a.tx.Clock()})
 	if s, err := a.stage("kv.rename", intent.Rename.Table); err == nil {
 		s.settle(intent.Rename.From, c.Revision)
 		s.flush()
@@ -205,4 +224,5 @@ func (s *stage) settle(from []byte, landed uint64) {
 		s.set(e.Key, nil)
 	}
 	s.keepParent(from)
+	s.countCommit()
 }

@@ -8,7 +8,7 @@ import (
 	"missingos/storage/command"
 )
 
-// IntentsChanged is emitted when a transaction is prepared or finished.
+// IntentsChanged is emitted when a transaction is prepared or finished, and when a rename is settled.
 type IntentsChanged struct {
 	Open int // how many are prepared now
 	AtMs int64
