@@ -124,7 +124,7 @@ func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err erro
 	if err != nil {
 		return 0, err
 	}
-	a.outbox.begin(c.Id)
+	a.outbox.begin(c.Id, namedBy(c))
 	kv.NoteRewrites(c.Parts)
 	for _, g := range slices.Sorted(maps.Keys(byGroup)) {
 		if table, err := a.prepareIn(ctx, g, byGroup[g]); err != nil {
@@ -156,13 +156,14 @@ func pruneVotes(parts []*command.KVPart) {
 
 // prepareIn replaces some parts of the decision by the votes of their group.
 func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refusedTable uint64, err error) {
-	c := &command.KVPrepare{Id: a.decision.Id, Coordinator: uint64(a.r.Group()), Finish: a.outbox.piggyback(g)}
+	c := &command.KVPrepare{Id: a.decision.Id, Coordinator: uint64(a.r.Group())}
 	if f := a.request.Fence; !f.IsZero() {
 		c.Fence = &command.KVFence{Lock: []byte(f.Lock), Token: f.Token}
 	}
 	for _, i := range parts {
 		c.Parts = append(c.Parts, a.decision.Parts[i])
 	}
+	c.Finish = a.outbox.piggyback(g, namedBy(c))
 	res, err := a.carry(ctx, g, c)
 	if res.GetRefusal() == nil {
 		a.asked = append(a.asked, g)

@@ -29,7 +29,7 @@ type outbox struct {
 	wake chan struct{} // holds a token when unserved has grown
 
 	mu       sync.Mutex
-	running  map[string]bool       // ids of the attempts in progress
+	running  map[string]rowSet     // the attempts in progress, by id
 	pending  map[uint64][]delivery // by participant, while it has a sender or is unserved
 	unserved []uint64
 	finished [][]byte // ids of the stored outcomes that all participants have
@@ -37,19 +37,20 @@ type outbox struct {
 
 type delivery struct {
 	outcome *command.KVOutcome
-	left    *int // how many participants lack it
+	rows    rowSet // of the transaction, if this leader has run it
+	left    *int   // how many participants lack it
 	due     time.Time
 	taken   bool // by a prepare
 }
 
 func newOutbox() *outbox {
-	return &outbox{wake: make(chan struct{}, 1), running: map[string]bool{}, pending: map[uint64][]delivery{}}
+	return &outbox{wake: make(chan struct{}, 1), running: map[string]rowSet{}, pending: map[uint64][]delivery{}}
 }
 
-func (b *outbox) begin(id []byte) {
+func (b *outbox) begin(id []byte, rows rowSet) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.running[string(id)] = true
+	b.running[string(id)] = rows
 }
 
 func (b *outbox) end(id []byte) {
@@ -61,7 +62,8 @@ func (b *outbox) end(id []byte) {
 func (b *outbox) isRunning(id []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.running[string(id)]
+	_, running := b.running[string(id)]
+	return running
 }
 
 // add does not block.
@@ -69,6 +71,7 @@ func (b *outbox) add(o *command.KVOutcome) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	d := delivery{outcome: o, left: new(len(o.Participants)), due: time.Now().Add(finishDelay)}
+	d.rows = b.running[string(o.Id)]
 	for _, g := range o.Participants {
 		if _, served := b.pending[g]; !served {
 			b.unserved = append(b.unserved, g)
@@ -78,12 +81,16 @@ func (b *outbox) add(o *command.KVOutcome) {
 	}
 }
 
-// piggyback returns outcomes for a prepare to take along.
-func (b *outbox) piggyback(g uint64) (outcomes []*command.KVOutcome) {
+// piggyback returns outcomes for a prepare to take along: those that no other has taken, and those that it would
+// otherwise wait for.
+func (b *outbox) piggyback(g uint64, rows rowSet) (outcomes []*command.KVOutcome) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for i := range min(len(b.pending[g]), finishAtOnce) {
+	for i := 0; i < len(b.pending[g]) && len(outcomes) < finishAtOnce; i++ {
 		d := &b.pending[g][i]
+		if d.taken && !rows.overlaps(d.rows) {
+			continue
+		}
 		if outcomes = append(outcomes, d.outcome); !d.taken {
 			d.due, d.taken = time.Now().Add(piggybackTimeout), true
 		}

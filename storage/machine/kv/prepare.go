@@ -3,6 +3,8 @@ package kv
 import (
 	"slices"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -73,10 +75,11 @@ func (t *Table) notLocked(op string, key []byte) error {
 
 func (a applier) prepare(c *command.KVPrepare) *command.KVResult {
 	a.finishAll(c.Finish)
-	intents := Prepared(a.tx)
-	if len(intents) >= dc.MaxKVPrepared || (&command.KVIntents{Intents: intents}).SizeVT() > maxPreparedListBytes {
+	list, _ := a.tx.Get(preparedListKey)
+	open := countIntents(list)
+	if open >= dc.MaxKVPrepared || len(list) > maxPreparedListBytes {
 		return Refused(0, dc.Errorf(dc.WrongEpoch, opTxn, "",
-			"%d transactions are in progress in the group (MaxKVPrepared)", len(intents)))
+			"%d transactions are in progress in the group (MaxKVPrepared)", open))
 	}
 	res := a.vote(c.Parts)
 	if res.Refusal != nil {
@@ -88,8 +91,17 @@ func (a applier) prepare(c *command.KVPrepare) *command.KVResult {
 		intent.Tables = append(intent.Tables, p.Txn.Table)
 	}
 	a.lock(c)
-	a.storeIntents(append(intents, intent))
+	a.storeIntents(slices.Concat(list, encode(&command.KVIntents{Intents: []*command.KVIntent{intent}})))
 	return res
+}
+
+// countIntents returns the length of an encoded KVIntents. A prepare appends to that without decoding it.
+func countIntents(list []byte) (n int) {
+	for ; len(list) > 0; n++ {
+		_, _, size := protowire.ConsumeField(list)
+		list = list[size:]
+	}
+	return n
 }
 
 // vote tries each branch that may be chosen, and notes in the parts by how much their tables may grow.
@@ -149,13 +161,13 @@ func (a applier) unlock(c *command.KVPrepare) {
 	}
 }
 
-func (a applier) storeIntents(intents []*command.KVIntent) {
-	if len(intents) == 0 {
+func (a applier) storeIntents(list []byte) {
+	if len(list) == 0 {
 		a.tx.Delete(preparedListKey)
 	} else {
-		a.tx.Set(preparedListKey, encode(&command.KVIntents{Intents: intents}))
+		a.tx.Set(preparedListKey, list)
 	}
-	a.tx.Emit(IntentsChanged{len(intents), a.tx.Clock()})
+	a.tx.Emit(IntentsChanged{countIntents(list), a.tx.Clock()})
 }
 
 func (a applier) finishAll(outcomes []*command.KVOutcome) *command.KVResult {
@@ -168,7 +180,7 @@ func (a applier) finishAll(outcomes []*command.KVOutcome) *command.KVResult {
 	}
 	if len(finished) > 0 {
 		isFinished := func(intent *command.KVIntent) bool { return finished[string(intent.Id)] }
-		a.storeIntents(slices.DeleteFunc(Prepared(a.tx), isFinished))
+		a.storeIntents(encode(&command.KVIntents{Intents: slices.DeleteFunc(Prepared(a.tx), isFinished)}))
 	}
 	return &command.KVResult{}
 }
