@@ -193,7 +193,9 @@ func TestAnAbandonedWriteCannotDuplicateAUniqueValue(t *testing.T) {
 		s.must(s.CreateIndex(s.ctx, s.table, uniqueN))
 		time.Sleep(time.Minute)
 		s.w.Abandon.Store(true)
-		_ = s.setN("a=1")
+		if err := s.setN("a=1"); !errors.Is(err, dc.Interrupted) {
+			s.Fatalf("the proposal was not abandoned: %v", err)
+		}
 		s.wantDuplicate(s.setN("z=1"))
 		s.must(s.setN("a="), s.setN("z=1"))
 	})
@@ -237,13 +239,14 @@ func TestAUniqueIndexWaitsForOlderTransactions(t *testing.T) {
 		s.must(s.setN("a=1"))
 		id := []byte("0123456789abcdef")
 		put := &command.KVAction{Key: []byte("i"), Act: &command.KVAction_Put{Put: []byte(withN("1"))}}
-		part := &command.KVPart{Txn: &command.KVTxn{Table: s.table.ID, Then: []*command.KVAction{put}}}
+		txn := &command.KVTxn{Table: s.table.ID, Then: []*command.KVAction{put}}
+		part := &command.KVPart{Group: uint64(home + 1), Txn: txn}
 		prepare := &command.KVPrepare{Id: id, Coordinator: uint64(home + 2), Parts: []*command.KVPart{part}}
 		res, err := s.Carry(s.ctx, home+1, kv.Command(kv.Version, prepare))
-		brief, cancel := context.WithTimeout(s.ctx, 200*time.Millisecond)
+		brief, cancel := context.WithTimeout(s.ctx, 100*time.Millisecond)
 		defer cancel()
 		s.must(err, s.CreateIndex(brief, s.table, uniqueN))
-		time.Sleep(500 * time.Millisecond)
+		time.Sleep(300 * time.Millisecond) // less than the participant waits for an outcome
 		commit := []*command.KVOutcome{{Id: id, Revision: res.Revision + 1, Succeeded: true}}
 		_, err = s.Carry(s.ctx, home+1, kv.Command(kv.Version, &command.KVFinish{Outcomes: commit}))
 		time.Sleep(time.Minute)

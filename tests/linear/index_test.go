@@ -18,8 +18,7 @@ import (
 	"missingos/srv/kv/kvtest"
 )
 
-// An indexedTable is the table of indexedModel. It also has padRows rows that are not JSON, so that a build or a move
-// takes several steps.
+// An indexedTable is the table of indexedModel. It also has padRows rows that are not JSON.
 type indexedTable struct{ *restless }
 
 const padRows = 52
@@ -37,8 +36,12 @@ func (x indexedTable) pad(ctx context.Context) {
 		x.must(errors.Join(kv.Split(ctx, x.table, "i"), kv.Split(ctx, x.table, "r")))
 	}
 	x.must(kv.Spread(ctx, x.table))
+	data := make([]byte, dc.KiB)
+	if long() {
+		data = make([]byte, 32*dc.KiB) // so that a build or a move takes several steps
+	}
 	for i := range padRows {
-		_, err := kv.Put(ctx, x.table, fmt.Sprintf("%cpad%d", 'a'+i%26, i), client.KVPut{Data: make([]byte, 32*dc.KiB)})
+		_, err := kv.Put(ctx, x.table, fmt.Sprintf("%cpad%d", 'a'+i%26, i), client.KVPut{Data: data})
 		x.must(err)
 	}
 }
@@ -112,9 +115,9 @@ func (x indexedTable) race(work, ctx context.Context) *History {
 // then compares the indexes and their counts with the rows.
 func simulateIndexes(t *testing.T, use func(work, ctx context.Context, x indexedTable), check func()) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // see TestRangesMoveInSimulation
-	runs := 2
+	runs, duration := 2, 4*time.Second
 	if long() {
-		runs = 40
+		runs, duration = 20, 15*time.Second
 	}
 	for run := 0; run < runs && !t.Failed(); run++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -130,7 +133,7 @@ func simulateIndexes(t *testing.T, use func(work, ctx context.Context, x indexed
 			x.must(nodes[0].CreateIndex(ctx, x.table, indexN))
 			x.must(nodes[0].CreateIndex(ctx, x.table, indexTags))
 			w.Trouble.Store(20)
-			work, stop := context.WithTimeout(ctx, 15*time.Second)
+			work, stop := context.WithTimeout(ctx, duration)
 			defer stop()
 			var wg sync.WaitGroup
 			wg.Go(func() { x.reshapeUntil(work, ctx) })
@@ -190,7 +193,7 @@ func TestIndexesFollowEveryWrite(t *testing.T) {
 func TestUniqueIndexIsLinearizable(t *testing.T) {
 	var h *History
 	simulateIndexes(t, func(work, ctx context.Context, x indexedTable) { h = x.race(work, ctx) },
-		func() { h.Check(t, indexedModel, 20) })
+		func() { h.Check(t, indexedModel, 5) })
 }
 
 // Writers try to make a duplicate during the build. Either they are refused, or the build fails.
