@@ -147,8 +147,9 @@ func (k *KV) sendParts(ctx context.Context, p *txnPlan) (*command.KVResult, erro
 	var coordinator dc.GroupID
 	parts := make([]*command.KVPart, len(p.parts))
 	for i, part := range p.parts {
-		parts[i] = &command.KVPart{Group: uint64(part.group), TablePerm: tablePerm(ctx, part.table), Txn: part.command()}
-		parts[i].Txn.Table, coordinator = part.table.ID, max(coordinator, part.group)
+		c := part.command()
+		c.Table, coordinator = part.table.ID, max(coordinator, part.group)
+		parts[i] = &command.KVPart{Group: uint64(part.group), TablePerm: tablePerm(ctx, part.table), Txn: c}
 	}
 	send := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
 		return c.Commit(ctx, &dcpb.KVCommitRequest{Header: h, Parts: parts})

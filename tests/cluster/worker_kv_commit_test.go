@@ -39,7 +39,8 @@ func (f *workerTables) commits(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, table := range []client.Descriptor{f.own, f.shared} {
-		if row, value, err := f.kv.Get(f.on(t, f.bob), table, "commit"); string(value) != "x" || row.UID != f.alice.UID {
+		row, value, err := f.kv.Get(f.on(t, f.bob), table, "commit")
+		if string(value) != "x" || row.UID != f.alice.UID {
 			t.Errorf("%s has %q of uid %d, %v", table.Name, value, row.UID, err)
 		}
 	}
