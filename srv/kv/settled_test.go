@@ -124,7 +124,8 @@ func TestListingsShowOneNameWhileRowsAreRenamedBetweenGroups(t *testing.T) {
 		}
 		for range 5 {
 			began := time.Now()
-			if names, err := s.List(s.ctx, s.table, "", "", 0); len(names) != rows || time.Since(began) > dc.MaxKVHold/4 {
+			names, err := s.List(s.ctx, s.table, "", "", 0)
+			if len(names) != rows || time.Since(began) > dc.MaxKVHold/4 {
 				s.Errorf("a listing has %d of %d names after %v: %v", len(names), rows, time.Since(began), err)
 			}
 		}
@@ -141,7 +142,9 @@ func TestAScanThatWaitsForALostCoordinatorDelaysNobody(t *testing.T) {
 		s.delayFinishes(time.Second)
 		one := new(int64(1))
 		with := func(key, otherKey string) error {
-			x := client.KVTxn{Then: []client.KVAction{{Key: key, Add: one}, {Table: &other.table, Key: otherKey, Add: one}}}
+			x := client.KVTxn{Then: []client.KVAction{
+				{Key: key, Add: one}, {Table: &other.table, Key: otherKey, Add: one},
+			}}
 			_, err := s.Txn(s.ctx, s.table, x)
 			return err
 		}
@@ -176,7 +179,8 @@ func TestAListingInPagesAsksGroupsWithSeveralRanges(t *testing.T) {
 		s.must(s.Move(s.ctx, s.table, "z", home), s.increment("a", "b", "m", "n", "z", "zz"))
 		for limit := 1; limit <= 6; limit++ {
 			rows, err := s.List(s.ctx, s.table, "", "", limit)
-			if want := []string{"a", "b", "m", "n", "z", "zz"}[limit-1]; len(rows) != limit || rows[limit-1].Key != want {
+			want := []string{"a", "b", "m", "n", "z", "zz"}[limit-1]
+			if len(rows) != limit || rows[limit-1].Key != want {
 				s.Errorf("the first %d names are %v, %v", limit, rows, err)
 			}
 		}

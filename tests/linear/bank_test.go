@@ -106,7 +106,8 @@ func (b *bank) pay(ctx context.Context, kv *client.KV) {
 	}
 	if from != to {
 		actions = append(actions, client.KVAction{Key: transferCount, Add: new(int64(1))},
-			client.KVAction{Table: from, Key: clearing, Add: &sum}, client.KVAction{Table: to, Key: clearing, Add: new(-sum)})
+			client.KVAction{Table: from, Key: clearing, Add: &sum},
+			client.KVAction{Table: to, Key: clearing, Add: new(-sum)})
 		b.tried.Add(1)
 	}
 	if _, err := kv.Txn(ctx, b.table, client.KVTxn{Then: actions}); b.succeeded("transfer", err) && from != to {
@@ -186,7 +187,7 @@ func (b *bank) watchAccounts(ctx context.Context, kv *client.KV) {
 }
 
 // close comes when all is quiet.
-func (b *bank) close(ctx context.Context, least int) {
+func (b *bank) close(ctx context.Context) {
 	kv, rows := b.on(0), balances{}
 	b.getAccounts(ctx, kv)
 	st, err := kv.TableStat(ctx, b.second.table)
@@ -198,8 +199,15 @@ func (b *bank) close(ctx context.Context, least int) {
 	if !maps.Equal(b.mirror, rows) {
 		b.t.Errorf("the watch leads to %v, and the table is %v", b.mirror, rows)
 	}
-	b.done["move"] = int(b.moves.Load() + b.second.moves.Load())
-	if b.t.Log(b.done); slices.Min(slices.Collect(maps.Values(b.done))) < least {
-		b.t.Errorf("fewer than %d of something: that checks little", least)
+	if !b.didEverything() {
+		b.t.Error("some kind of operation has never succeeded")
 	}
+	b.t.Log(b.done)
+}
+
+func (b *bank) didEverything() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.done["move"] = int(b.moves.Load() + b.second.moves.Load())
+	return slices.Min(slices.Collect(maps.Values(b.done))) > 0
 }

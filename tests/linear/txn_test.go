@@ -19,8 +19,10 @@ import (
 	"missingos/srv/kv/kvtest"
 )
 
-// txnState is three counters in each of two tables. The model has them as one object, so a linearizable history of it is
-// strictly serializable.
+const minTxnAnswers = 100
+
+// txnState is three counters in each of two tables. The model has them as one object, so a linearizable history of it
+// is strictly serializable.
 type txnState [6]int
 
 // A txnCall increments the counters in Then if counter If has the value Equals, and otherwise reads those in Else.
@@ -146,11 +148,15 @@ func (b *bank) operate(ctx context.Context, d time.Duration, faults func(context
 	for id := range 3 {
 		users = append(users, txnClient{b, id, history}.step)
 	}
-	work, stop := context.WithTimeout(ctx, d)
-	defer stop()
+	work, stop := context.WithTimeout(ctx, d+time.Minute)
+	faulty, cancel := context.WithTimeout(work, d)
+	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() { b.runAll(work, ctx, users...) })
-	faults(work)
+	faults(faulty)
+	for (history.answered() < minTxnAnswers || !b.didEverything()) && pause(work, time.Second) { // after bad luck
+	}
+	stop()
 	wg.Wait()
 	return history
 }
@@ -185,12 +191,12 @@ func TestTransactionsInSimulation(t *testing.T) {
 				w.Trouble.Store(0)
 			})
 			time.Sleep(10 * time.Second)
-			b.close(t.Context(), 1)
+			b.close(t.Context())
 			if time.Sleep(10 * time.Second); len(w.Records("ij")) > 0 {
 				t.Errorf("intents or locks are left: %q", w.Records("ij"))
 			}
 		})
-		history.Check(t, transactions, 20)
+		history.Check(t, transactions, minTxnAnswers)
 	}
 }
 
@@ -206,10 +212,12 @@ func TestTransactionsWhileNodesAreKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := newBank(t, r.on, r.groups, s.table, second)
-	history := b.operate(t.Context(), time.Minute, func(work context.Context) { s.trouble(work, "kv/2", "kv/0", "kv/1") })
+	history := b.operate(t.Context(), time.Minute, func(work context.Context) {
+		s.trouble(work, "kv/2", "kv/0", "kv/1")
+	})
 	s.c.WaitWhole()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	b.close(ctx, 1)
-	history.Check(t, transactions, 20)
+	b.close(ctx)
+	history.Check(t, transactions, minTxnAnswers)
 }
