@@ -211,6 +211,17 @@ func (s *Service) proposeFor(
 		return nil, err
 	}
 	defer release()
+	if _, lends := op.(*command.KVLend); lends { // like a transaction, only when it has its row
+		t, err := s.termOf(r.Group())
+		if err != nil {
+			return nil, err
+		}
+		passed, err := t.passHolds(ctx, op)
+		if err != nil {
+			return nil, err
+		}
+		defer passed()
+	}
 	if !untrusted(h) {
 		return s.propose(ctx, r, rpc.RequestID(h), op)
 	}

@@ -130,16 +130,8 @@ func (s *Service) renameAcross(ctx context.Context, h *dcpb.Header, intent *comm
 	if err != nil {
 		return err
 	}
-	t, err := s.termOf(rep.Group())
-	if err != nil {
-		return err
-	}
-	passed, err := t.passHolds(ctx, intent)
-	if err != nil {
-		return err
-	}
 	res, err := s.proposeFor(ctx, rep, op, h, intent)
-	if passed(); err != nil {
+	if err != nil {
 		return err
 	}
 	intent.Id = res.Intent.Id

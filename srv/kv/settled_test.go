@@ -186,3 +186,28 @@ func TestAListingInPagesAsksGroupsWithSeveralRanges(t *testing.T) {
 		}
 	})
 }
+
+// The hold of the scan must not wait for the rename, which waits for transactions that wait for the hold.
+func TestARenameThatWaitsForItsRowDoesNotStallAScan(t *testing.T) {
+	inWorld(t, 3, func(s spread) {
+		s.separateRows()
+		s.must(s.put("a/old", "x"))
+		s.w.Intercept.Store(new(func(c *command.KVCommand) error {
+			if c.GetDecide() != nil {
+				time.Sleep(10 * time.Millisecond)
+			}
+			return nil
+		}))
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() { s.must(s.increment("a/n", "z")) })
+		}
+		time.Sleep(10 * time.Millisecond)
+		all.Go(func() { s.must(s.Rename(s.ctx, s.table, "a/old", "m", true)) })
+		began := time.Now()
+		if _, err := s.valuesBy(client.KVScan{}); err != nil || time.Since(began) >= dc.MaxKVHold/2 {
+			s.Errorf("the scan took %v: %v", time.Since(began), err)
+		}
+		all.Wait()
+	})
+}
