@@ -32,6 +32,7 @@ func TestAWorkersRepeatedPutGetsItsAnswerAfterTheRowHasLeft(t *testing.T) {
 		s.rep = replica.NewMemory(group, s.Kind())
 		lead.Memory = s.rep
 		defer s.rep.Close()
+		synctest.Wait() // for the term to begin, since no client retries here
 		appendFromWorker := func() *dcpb.KVPutRequest {
 			h := s.header()
 			h.Principal.Via = &dcpb.Delegation{Worker: true, Login: 1}
