@@ -37,7 +37,7 @@ func restartCommands() []*Command {
 			"Before each node the command waits until all other nodes are up and all their replicas are up to " +
 			"date, and after it until the node has caught up. It stops with the reason if that does not happen. " +
 			"The node that answers the command is restarted last. It is safe to interrupt and to run again.\n" +
-			"A daemon of 0.11 cannot be asked to restart. With --rolling the command then waits while you do it.",
+			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs that release.",
 		Example: "dcctl node restart --rolling\ndcctl node restart third",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &restartOptions{}
@@ -104,6 +104,9 @@ func (r *restart) plan(ctx context.Context, args []string) ([]*dcpb.AdminNode, e
 	if err != nil {
 		return nil, err
 	}
+	if how := whyNotRolling(st); r.rolling && how != "" {
+		return nil, fmt.Errorf("nothing was restarted: %s", how)
+	}
 	nodes := memberNodes(st)
 	own := slices.IndexFunc(nodes, func(n *dcpb.AdminNode) bool { return n.Name == r.daemon.name })
 	if own < 0 {
@@ -125,8 +128,6 @@ func (r *restart) plan(ctx context.Context, args []string) ([]*dcpb.AdminNode, e
 				"run the command on an upgraded node", nodes[own].Version)
 		}
 		nodes = []*dcpb.AdminNode{n}
-	case ownIsOld: // the others can be asked only through it
-		nodes = slices.Concat(ownNode, nodes[:own], nodes[own+1:])
 	default:
 		nodes = slices.Concat(nodes[:own], nodes[own+1:], ownNode)
 	}
@@ -154,12 +155,8 @@ func (r *restart) node(ctx context.Context, n *dcpb.AdminNode) (restarted, error
 	case err != nil && !errors.Is(err, dc.Unsupported):
 		return restarted{}, fmt.Errorf("it does not answer; start its dcd on its machine: %w", err)
 	case old:
-		how := fmt.Sprintf("%s runs %s, which cannot be asked to restart: on its machine, install the new release "+
-			"and run `systemctl restart dcd`, or stop dcd with SIGTERM and start it again", n.Name, n.Version)
-		if !r.rolling {
-			return restarted{}, errors.New(how)
-		}
-		fmt.Fprintf(r.env.Stderr, "dcctl: %s; waiting for that\n", how)
+		return restarted{}, fmt.Errorf("%s runs %s, which cannot be asked to restart: on its machine, run "+
+			"`systemctl restart dcd`, or stop dcd with SIGTERM and start it again", n.Name, n.Version)
 	}
 	if err := r.await(ctx, r.timeout, func() (string, error) { return r.step(ctx, n, before.GetRun()) }); err != nil {
 		return restarted{}, err
@@ -186,7 +183,6 @@ func (r *restart) node(ctx context.Context, n *dcpb.AdminNode) (restarted, error
 }
 
 // step asks the daemon of a run to restart, if that still runs, and says what is missing until another run is ready.
-// Run 0 is any daemon of 0.11.
 func (r *restart) step(ctx context.Context, n *dcpb.AdminNode, run uint64) (reason string, err error) {
 	now, err := r.describe(ctx, n)
 	switch {
@@ -196,8 +192,6 @@ func (r *restart) step(ctx context.Context, n *dcpb.AdminNode, run uint64) (reas
 		return n.Name + " " + now.NotReady, nil
 	case now.GetRun() != run:
 		return "", nil
-	case run == 0:
-		return n.Name + " still runs " + n.Version, nil
 	}
 	err = r.daemon.call(ctx, adminTimeout, func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := dcpb.NewUpgradeClient(cc).Restart(ctx,

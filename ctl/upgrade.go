@@ -70,7 +70,7 @@ func runUpgradeStatus(ctx context.Context, env *Env, _ any, args []string) error
 		return err
 	}
 	up := upgradeStatus{
-		FormatVersion: cmp.Or(st.FormatVersion, dc.PreviousFormatVersion.String()), Finalized: st.Finalized,
+		FormatVersion: cmp.Or(st.FormatVersion, "0.11.0"), Finalized: isFinalized(st),
 		Stale: st.Stale, NextStep: upgradeNextStep(st),
 	}
 	for _, n := range memberNodes(st) {
@@ -104,7 +104,7 @@ func (up upgradeStatus) write(env *Env) error {
 
 // memberNodes lists the nodes that are not removed.
 func memberNodes(st *dcpb.AdminStatusReply) (members []*dcpb.AdminNode) {
-	for _, n := range st.Nodes {
+	for _, n := range st.GetNodes() {
 		if n.State != "removed" {
 			members = append(members, n)
 		}
@@ -112,10 +112,38 @@ func memberNodes(st *dcpb.AdminStatusReply) (members []*dcpb.AdminNode) {
 	return members
 }
 
+// isFinalized tells whether the cluster writes the formats of this release. st.Finalized is about the daemon's release.
+func isFinalized(st *dcpb.AdminStatusReply) bool {
+	return st.Finalized && dc.KnowsFormat(st.FormatVersion, dc.FormatVersion)
+}
+
+// nodesBefore names the members that run a release before v.
+func nodesBefore(st *dcpb.AdminStatusReply, v dc.Version) (old []string) {
+	for _, n := range memberNodes(st) {
+		if !dc.KnowsFormat(n.Version, v) {
+			old = append(old, n.Name+" runs "+n.Version)
+		}
+	}
+	return old
+}
+
+// whyNotRolling says how to upgrade a cluster that has nodes which cannot run beside this release; "" if it has none.
+func whyNotRolling(st *dcpb.AdminStatusReply) string {
+	old := nodesBefore(st, dc.PreviousFormatVersion)
+	if len(old) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("stop all nodes, install %s and start them; a rolling upgrade is possible only from %s, but %s",
+		dc.FormatVersion, dc.PreviousFormatVersion, someNames(old))
+}
+
 // upgradeNextStep says what the operator has to do to finish an upgrade; "" if nothing.
 func upgradeNextStep(st *dcpb.AdminStatusReply) string {
-	if st.Finalized {
+	if isFinalized(st) {
 		return ""
+	}
+	if how := whyNotRolling(st); how != "" {
+		return "Next: " + how + "."
 	}
 	var old, down []string
 	for _, n := range memberNodes(st) {
@@ -151,6 +179,10 @@ func runFinalize(ctx context.Context, env *Env, _ any, args []string) error {
 	if err != nil {
 		return err
 	}
+	// A daemon or a leader of 0.12 would finalize to its own format version, which cannot be undone either.
+	if st, err := daemon.status(ctx); err == nil && !st.Stale && len(nodesBefore(st, dc.FormatVersion)) > 0 {
+		return daemon.refuseFinalize(ctx)
+	}
 	slow := time.AfterFunc(time.Second, func() { fmt.Fprintln(env.Stderr, "dcctl: waiting for all nodes to answer") })
 	var reply *dcpb.FinalizeReply
 	err = daemon.call(ctx, finalizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
@@ -158,7 +190,7 @@ func runFinalize(ctx context.Context, env *Env, _ any, args []string) error {
 		return err
 	})
 	slow.Stop()
-	if errors.Is(err, dc.Unsupported) {
+	if errors.Is(err, dc.Unsupported) || err == nil && !dc.KnowsFormat(reply.FormatVersion, dc.FormatVersion) {
 		return daemon.refuseFinalize(ctx)
 	}
 	if err != nil {
@@ -179,15 +211,10 @@ func runFinalize(ctx context.Context, env *Env, _ any, args []string) error {
 	return err
 }
 
-// refuseFinalize answers for a daemon that is too old to know the request.
+// refuseFinalize names the nodes that are too old.
 func (d pinnedDaemon) refuseFinalize(ctx context.Context) error {
 	st, _ := d.status(ctx) // without it, only this node is named
-	var old []string
-	for _, n := range st.GetNodes() {
-		if n.State != "removed" && !dc.KnowsFormat(n.Version, dc.FormatVersion) {
-			old = append(old, n.Name+" runs "+n.Version)
-		}
-	}
+	old := nodesBefore(st, dc.FormatVersion)
 	return fmt.Errorf("finalize: %s; install %s or later on every node and restart it first",
 		cmp.Or(someNames(old), d.name+" runs an older version"), dc.FormatVersion)
 }

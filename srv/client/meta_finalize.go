@@ -10,7 +10,8 @@ import (
 )
 
 // Finalize lets the cluster write the formats of this release. It may be repeated. The error is dc.Busy if a member is
-// down or runs an older release, and dc.Unsupported if the leader of meta does.
+// down or runs an older release, and dc.Unsupported if the leader of meta runs 0.11. A leader of 0.12 finalizes to its
+// own format version, which the reply shows.
 func (m *Meta) Finalize(ctx context.Context) (reply *dcpb.FinalizeReply, err error) {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
@@ -34,15 +35,21 @@ func (m *Meta) Finalize(ctx context.Context) (reply *dcpb.FinalizeReply, err err
 	}
 }
 
-// Finalized waits until no Finalize is under way, and tells whether the cluster is finalized. The error is
-// dc.Unsupported if a replica of meta runs an older release.
+// Finalized waits until no Finalize is under way, and tells whether the cluster writes the formats of this release. The
+// error is dc.Unsupported if a replica of meta runs 0.11.
 func (m *Meta) Finalized(ctx context.Context) (finalized bool, err error) {
+	format, err := m.FormatVersion(ctx)
+	return format != "" && dc.KnowsFormat(format, dc.FormatVersion), err
+}
+
+// FormatVersion is like Finalized, but tells the cluster's format version. That is empty before 0.12.0.
+func (m *Meta) FormatVersion(ctx context.Context) (format string, err error) {
 	err = m.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		reply, err := dcpb.NewMetaClient(cc).Finalized(ctx, &dcpb.FinalizeRequest{Header: h})
-		finalized = reply.GetFormatVersion() != ""
+		format = reply.GetFormatVersion()
 		return err
 	})
-	return finalized, err
+	return format, err
 }
 
 // showRunningVersions replaces the versions that nodes have registered by those that they run. The client does it,

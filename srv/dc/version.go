@@ -37,17 +37,18 @@ func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v[0], v[1], v[
 
 var (
 	// FormatVersion is the release whose formats this program writes once the cluster is finalized.
-	FormatVersion = Version{0, 12, 0}
-	// PreviousFormatVersion is the release whose formats it writes until then, and which can run again until then.
-	PreviousFormatVersion = Version{0, 11, 0}
+	FormatVersion = Version{0, 13, 0}
+	// PreviousFormatVersion is the release that can run beside this one, and again in its place, until then.
+	PreviousFormatVersion = Version{0, 12, 0}
 )
 
 const runningSeparator = "-running-"
 
-// UnfinalizedVersion is what a node registers until the cluster is finalized. [ParseVersion] reads it as the previous
-// release, whose leader of meta would otherwise refuse its own node for being older than all members.
+// UnfinalizedVersion is what a node registers in a cluster that has never been finalized. [ParseVersion] reads it as
+// 0.11.0. The leader of such a cluster refuses a node that is older than all members, so no node could go back
+// otherwise.
 func UnfinalizedVersion(running string) string {
-	return PreviousFormatVersion.String() + runningSeparator + running
+	return "0.11.0" + runningSeparator + running
 }
 
 // RunningVersion is the version that a node runs, given what it has registered.

@@ -180,6 +180,7 @@ type DaemonFinalizeRequest struct {
 	state         protoimpl.MessageState     `protogen:"open.v1"`
 	Header        *Header                    `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Step          DaemonFinalizeRequest_Step `protobuf:"varint,2,opt,name=step,proto3,enum=dc.v1.DaemonFinalizeRequest_Step" json:"step,omitempty"`
+	FormatVersion string                     `protobuf:"bytes,3,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // what the cluster is finalized to; empty from a leader of 0.12, which means 0.12.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -228,8 +229,16 @@ func (x *DaemonFinalizeRequest) GetStep() DaemonFinalizeRequest_Step {
 	return DaemonFinalizeRequest_STEP_CHECK
 }
 
+func (x *DaemonFinalizeRequest) GetFormatVersion() string {
+	if x != nil {
+		return x.FormatVersion
+	}
+	return ""
+}
+
 type DaemonFinalizeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	FormatVersion string                 `protobuf:"bytes,1,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // the latest that the node knows; empty from 0.12, which ignores that of the request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -262,6 +271,13 @@ func (x *DaemonFinalizeReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DaemonFinalizeReply.ProtoReflect.Descriptor instead.
 func (*DaemonFinalizeReply) Descriptor() ([]byte, []int) {
 	return file_upgrade_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DaemonFinalizeReply) GetFormatVersion() string {
+	if x != nil {
+		return x.FormatVersion
+	}
+	return ""
 }
 
 type DaemonDescribeRequest struct {
@@ -482,16 +498,18 @@ const file_upgrade_proto_rawDesc = "" +
 	"\rFinalizeReply\x12%\n" +
 	"\x0eformat_version\x18\x01 \x01(\tR\rformatVersion\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12\x19\n" +
-	"\bnot_told\x18\x03 \x03(\tR\anotTold\"\xb0\x01\n" +
+	"\bnot_told\x18\x03 \x03(\tR\anotTold\"\xd7\x01\n" +
 	"\x15DaemonFinalizeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
-	"\x04step\x18\x02 \x01(\x0e2!.dc.v1.DaemonFinalizeRequest.StepR\x04step\"9\n" +
+	"\x04step\x18\x02 \x01(\x0e2!.dc.v1.DaemonFinalizeRequest.StepR\x04step\x12%\n" +
+	"\x0eformat_version\x18\x03 \x01(\tR\rformatVersion\"9\n" +
 	"\x04Step\x12\x0e\n" +
 	"\n" +
 	"STEP_CHECK\x10\x00\x12\x10\n" +
 	"\fSTEP_PREPARE\x10\x01\x12\x0f\n" +
-	"\vSTEP_COMMIT\x10\x02\"\x15\n" +
-	"\x13DaemonFinalizeReply\"R\n" +
+	"\vSTEP_COMMIT\x10\x02\"<\n" +
+	"\x13DaemonFinalizeReply\x12%\n" +
+	"\x0eformat_version\x18\x01 \x01(\tR\rformatVersion\"R\n" +
 	"\x15DaemonDescribeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\"D\n" +

@@ -34,7 +34,7 @@ func (s *Service) Finalize(ctx context.Context, req *dcpb.FinalizeRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
-	reply := &dcpb.FinalizeReply{FormatVersion: format, Already: format != ""}
+	reply := &dcpb.FinalizeReply{FormatVersion: format, Already: isCurrent(format)}
 	if !reply.Already {
 		// The check changes nothing, so a refusal normally leaves nothing to undo.
 		if err := s.askMembers(ctx, dcpb.DaemonFinalizeRequest_STEP_CHECK, members); err != nil {
@@ -54,12 +54,15 @@ func (s *Service) Finalize(ctx context.Context, req *dcpb.FinalizeRequest) (*dcp
 	return reply, nil
 }
 
+// isCurrent tells whether a cluster with this format version writes the formats of this release.
+func isCurrent(format string) bool { return format != "" && dc.KnowsFormat(format, dc.FormatVersion) }
+
 // decide prepares all members and replicates the format version. No node joins meanwhile.
 func (s *Service) decide(ctx context.Context, t *term) (members []*dcpb.MetaMapNode, err error) {
 	t.finalizing.Lock()
 	defer t.finalizing.Unlock()
 	members, format, err := t.membersAndFormat(ctx)
-	if err != nil || format != "" {
+	if err != nil || isCurrent(format) {
 		return members, err
 	}
 	if err := s.askMembers(ctx, dcpb.DaemonFinalizeRequest_STEP_PREPARE, members); err != nil {

@@ -62,6 +62,9 @@ func checkSign(_ context.Context, c *guard.Call, req *dcpb.CertSignRequest) erro
 	return nil
 }
 
+// workersSince is the first release that has workers.
+var workersSince = dc.Version{0, 12, 0}
+
 // checkRegister keeps of a worker's labels only the amounts of its resources. Jobs trust the others.
 func checkRegister(_ context.Context, c *guard.Call, req *dcpb.MetaRegisterRequest) error {
 	if !c.Worker {
@@ -79,8 +82,8 @@ func checkRegister(_ context.Context, c *guard.Call, req *dcpb.MetaRegisterReque
 	if dc.RunningVersion(req.Version) != req.Version {
 		return dc.Errorf(dc.Invalid, "register", "", "the version is malformed")
 	}
-	if !dc.KnowsFormat(req.Version, dc.FormatVersion) {
-		return dc.Errorf(dc.Unsupported, "register", "", "a worker must run version %s or later", dc.FormatVersion)
+	if !dc.KnowsFormat(req.Version, workersSince) {
+		return dc.Errorf(dc.Unsupported, "register", "", "a worker must run version %s or later", workersSince)
 	}
 	return nil
 }

@@ -147,7 +147,7 @@ func (n *Node) knownByIP(bound string) bool {
 		return false
 	}
 	saved, _ := loadStored(n.cfg.Dir) // fill has checked it
-	return saved.Listen == n.cfg.Listen || !dc.KnowsFormat(rec.Version, dc.FormatVersion)
+	return saved.Listen == n.cfg.Listen || !dc.KnowsFormat(rec.Version, format012)
 }
 
 // localAddress is the node's port at an IP address of this machine, for tasks to listen on. The advertised host may not

@@ -54,8 +54,8 @@ type directory struct {
 	oldest atomic.Pointer[release] // of nodes; stored under mu
 	urgent chan struct{}           // holds one token when the map should be saved without delay
 
-	finalized   atomic.Bool                       // the gate of this release; it never closes
-	onFinalized func()                            // optional: called when a map says so, to make that durable and set finalized
+	format      atomic.Pointer[dc.Version]        // see finalizedTo; it never goes back
+	onFinalized func(dc.Version)                  // optional: called when a map says so, to make that durable and set format
 	recovery    atomic.Pointer[recoverypb.Record] // nil unless this node has survived a recovery
 
 	mu        sync.Mutex

@@ -25,7 +25,8 @@ func (n *Node) newEnv() *tree.Env {
 			free, total := n.space.sizes()
 			return tree.Disk{Free: free, Total: total, Reserve: n.space.limit()}
 		},
-		Format012: n.allowsFormat012, Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
+		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
+		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
 		Authorize: n.auth.Authorize, Auth: n.auth, Audit: n.trees.audit,
 		Client: n.client, Meta: n.meta,
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},

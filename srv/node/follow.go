@@ -15,8 +15,8 @@ import (
 
 // apply takes what a stream says; false if the stream is behind what is known already, or the result is not its map.
 func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
-	if d.onFinalized != nil && !d.finalized.Load() && finalizedMap(reply.Map) {
-		d.onFinalized() // first, so that the gate is open for whoever sees this map
+	if v := formatOfMap(reply.Map); d.onFinalized != nil && d.finalizedTo().Before(v) {
+		d.onFinalized(v) // first, so that the gate is open for whoever sees this map
 	}
 	d.mu.Lock()
 	if reply.Reset_ {

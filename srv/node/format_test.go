@@ -34,63 +34,111 @@ func startFormat(t *testing.T, dir string, store *markedStore) *format {
 	return f
 }
 
+// formatState is what a directory lets run, and which gates are open.
+type formatState struct {
+	file                         string
+	refuses011, open012, open013 bool
+}
+
+var (
+	at011 = formatState{}
+	at012 = formatState{"0.12.0\n", true, true, false}
+	at013 = formatState{"0.13.0\n", true, true, true}
+)
+
+func (f *format) state() formatState {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	d := f.directory
+	file, _ := os.ReadFile(filepath.Join(d.dir, formatFile))
+	return formatState{string(file), f.store.RefusesOlder(), d.allowsFormat012() == nil, d.allowsFormat013() == nil}
+}
+
 func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type outcome struct {
-			finalized bool
-			err       error
+			format string
+			err    error
 		}
-		store := &markedStore{refuses: true} // the last run ended while it was prepared
-		f, outcomes := startFormat(t, t.TempDir(), store), make(chan outcome)
-		go f.resolve(t.Context(), func(context.Context) (bool, error) { o := <-outcomes; return o.finalized, o.err })
-		answer := func(what string, o outcome, refuses, open bool) {
+		dir, store, outcomes := t.TempDir(), &markedStore{refuses: true}, make(chan outcome) // 0.12 was prepared
+		var f *format
+		stop := func() {}
+		restart := func() {
+			stop()
+			synctest.Wait()
+			var ctx context.Context
+			ctx, stop = context.WithCancel(t.Context())
+			f = startFormat(t, dir, store)
+			go f.resolve(ctx, func(ctx context.Context) (string, error) {
+				select {
+				case o := <-outcomes:
+					return o.format, o.err
+				case <-ctx.Done():
+					return "", ctx.Err()
+				}
+			})
+		}
+		defer func() { stop() }()
+		answer := func(what string, o outcome, want formatState) {
 			t.Helper()
 			outcomes <- o
 			time.Sleep(2 * resolveEvery)
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			if err := f.directory.allowsFormat012(); store.refuses != refuses || (err == nil) != open {
-				t.Fatalf("%s: 0.11 is refused: %v, want %v; the gate says %v", what, store.refuses, refuses, err)
+			if got := f.state(); got != want {
+				t.Fatalf("%s: got %+v, want %+v", what, got, want)
 			}
 		}
-		prepare := func() {
+		prepare := func(v dc.Version) {
 			t.Helper()
-			if err := f.prepare(); err != nil {
+			if err := f.prepare(v); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
 		}
-		answer("no quorum", outcome{err: dc.Unavailable}, true, false)
-		answer("refused", outcome{}, false, false)
-		prepare()
-		answer("a leader of 0.11", outcome{err: dc.Unsupported}, false, false)
-		prepare()
-		prepare()
-		answer("the answer about an earlier attempt", outcome{}, true, false)
-		answer("finalized", outcome{finalized: true}, true, true)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, formatState{refuses011: true})
+		answer("refused", outcome{}, at011)
+		prepare(format013)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.13.0-prepared-from-0.11.0\n", true, false, false})
+		answer("a leader of 0.11", outcome{err: dc.Unsupported}, at011)
+		prepare(format012)
+		answer("a leader of 0.12 has finalized", outcome{format: "0.12.0"}, at012)
+
+		prepared := formatState{"0.13.0-prepared-from-0.12.0\n", true, true, false}
+		prepare(format013)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, prepared)
+		answer("refused", outcome{format: "0.12.0"}, at012)
+		prepare(format013)
+		prepare(format013)
+		answer("the answer about an earlier attempt", outcome{format: "0.12.0"}, prepared)
+		answer("finalized", outcome{format: "0.13.0"}, at013)
 	})
 }
 
-func TestTheGateStaysOpenWhateverTheMapSays(t *testing.T) {
-	dir, store := t.TempDir(), &markedStore{}
-	d := startFormat(t, dir, store).directory
-	if err := d.allowsFormat012(); !errors.Is(err, dc.Unsupported) || store.refuses {
-		t.Fatalf("before finalizing the gate says %v, and 0.11 is refused: %v", err, store.refuses)
+func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
+	dir := t.TempDir()
+	f := startFormat(t, dir, &markedStore{})
+	for i, step := range []struct {
+		format string
+		want   formatState
+	}{{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}} {
+		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Format: step.format}}
+		f.directory.apply(&dcpb.MetaWatchReply{Reset_: true, Map: &dcpb.MetaMap{Version: uint64(i + 1), Groups: groups}})
+		if got := f.state(); got != step.want {
+			t.Fatalf("map %d with the format %q: got %+v, want %+v", i, step.format, got, step.want)
+		}
+		// A new disk for blocks, and a map that was not saved.
+		if got := startFormat(t, dir, &markedStore{}).state(); got != step.want {
+			t.Fatalf("the start after map %d: got %+v, want %+v", i, got, step.want)
+		}
 	}
-	meta := &dcpb.MetaMapGroup{Id: uint64(dc.MetaGroup), Format: dc.FormatVersion.String()}
-	d.apply(&dcpb.MetaWatchReply{Map: &dcpb.MetaMap{Version: 1, Groups: []*dcpb.MetaMapGroup{meta}}})
-	d.apply(&dcpb.MetaWatchReply{Reset_: true, Map: &dcpb.MetaMap{Version: 2}})
-	if err := d.allowsFormat012(); err != nil || !store.refuses {
-		t.Fatalf("after finalizing the gate says %v, and 0.11 is refused: %v", err, store.refuses)
-	}
-	store = &markedStore{} // a new disk for blocks, and a map that was not saved
-	if err := startFormat(t, dir, store).directory.allowsFormat012(); err != nil || !store.refuses {
-		t.Fatalf("at the next start the gate says %v, and 0.11 is refused: %v", err, store.refuses)
-	}
-	if err := os.WriteFile(filepath.Join(dir, formatFile), []byte("0.13.0\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := openFormat(d, &dcpb.MetaMap{}); !errors.Is(err, dc.Unsupported) {
-		t.Errorf("the directory of a later release: got %v, want a refusal", err)
+	for _, text := range []string{"0.14.0\n", "0.14.0-prepared-from-0.13.0\n"} {
+		if err := os.WriteFile(filepath.Join(dir, formatFile), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := openFormat(f.directory, &dcpb.MetaMap{}); !errors.Is(err, dc.Unsupported) {
+			t.Errorf("the directory of a later release, %q: got %v, want a refusal", text, err)
+		}
 	}
 }

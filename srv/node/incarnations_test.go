@@ -22,7 +22,9 @@ func TestOnlyAConfirmedMapGivesAReplicaTheBareID(t *testing.T) {
 	} {
 		known := &dcpb.MetaMap{Version: 1, Nodes: []*dcpb.MetaMapNode{{Id: 2, Version: "0.12.0"}}}
 		d := newDirectory(1, t.TempDir(), known, slog.New(slog.DiscardHandler))
-		d.finalized.Store(c.finalized)
+		if c.finalized {
+			d.format.Store(&format012)
+		}
 		if c.confirmed {
 			d.confirm(1)
 		}

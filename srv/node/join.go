@@ -56,9 +56,15 @@ func (s Setup) Init() (_ *pki.Identity, address string, _ error) {
 	return s.initAs(dc.FormatVersion.String())
 }
 
-// InitUnfinalized is Init for tests. The cluster is like one of the previous release whose nodes have been upgraded.
+// InitUnfinalized is Init for tests. The cluster is like one of release 0.11 whose nodes have been upgraded.
 func InitUnfinalized(dir, listen, name, mount string) (*pki.Identity, error) {
 	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.initAs("")
+	return id, err
+}
+
+// InitFormat012 is Init for tests. The cluster is like one of release 0.12 whose nodes have been upgraded.
+func InitFormat012(dir, listen, name, mount string) (*pki.Identity, error) {
+	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.initAs(format012.String())
 	return id, err
 }
 
@@ -256,10 +262,8 @@ func settle(dir string, id *pki.Identity, m *dcpb.MetaMap, s stored) error {
 	if err := s.save(dir); err != nil {
 		return err
 	}
-	if finalizedMap(m) {
-		if err := saveFormat(dir); err != nil {
-			return err
-		}
+	if err := saveFormat(dir, formatOfMap(m)); err != nil {
+		return err
 	}
 	return id.Save(dir)
 }

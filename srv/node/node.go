@@ -247,7 +247,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.found(ctx) })
 	n.loops.Go(func() { n.host(ctx) })
 	n.loops.Go(func() { n.register(ctx) })
-	n.loops.Go(func() { n.format.resolve(ctx, n.meta.Finalized) })
+	n.loops.Go(func() { n.format.resolve(ctx, n.meta.FormatVersion) })
 	n.loops.Go(func() { n.space.watch(ctx) })
 	n.loops.Go(func() { n.compare(ctx) })
 	n.loops.Go(func() { n.scrubReplicas(ctx) })

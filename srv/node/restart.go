@@ -30,14 +30,17 @@ type daemonServer struct {
 // Finalize takes one step.
 func (s *daemonServer) Finalize(_ context.Context, req *dcpb.DaemonFinalizeRequest) (*dcpb.DaemonFinalizeReply, error) {
 	_, err := rpc.Authorize(req.Header, dc.VerbAdmin, "")
+	v := later(parseFormat(req.FormatVersion), format012) // a leader of 0.12 does not say
 	switch {
 	case err != nil:
+	case dc.FormatVersion.Before(v):
+		err = dc.Errorf(dc.Unsupported, "finalize", "", "this node does not know the formats of %s", v)
 	case req.Step == dcpb.DaemonFinalizeRequest_STEP_PREPARE:
-		err = s.n.format.prepare()
+		err = s.n.format.prepare(v)
 	case req.Step == dcpb.DaemonFinalizeRequest_STEP_COMMIT:
-		s.n.format.commit()
+		s.n.format.commit(v)
 	}
-	return &dcpb.DaemonFinalizeReply{}, err
+	return &dcpb.DaemonFinalizeReply{FormatVersion: dc.FormatVersion.String()}, err
 }
 
 // Describe tells which run this is, and whether it does its part.
@@ -101,6 +104,10 @@ func (s *daemonServer) checkInstalled(ctx context.Context) (version string, err 
 		return "", fmt.Errorf("the installed dcd is version %s, but the cluster writes the formats of %s: "+
 			"install that or a later one", version, format)
 	}
+	if !dc.KnowsFormat(version, dc.PreviousFormatVersion) {
+		return "", fmt.Errorf("the installed dcd is version %s, but a node can go back only as far as %s",
+			version, dc.PreviousFormatVersion)
+	}
 	return version, nil
 }
 
@@ -123,7 +130,7 @@ func (s *daemonServer) checkPeers(ctx context.Context) error {
 	}
 	answers, missing := tree.Gather[dcpb.DaemonDescribeReply](ctx, s.fanout, call)
 	for _, m := range missing {
-		if !errors.Is(m.Err, dc.Unsupported) { // that is the answer of a running node of the previous release
+		if !errors.Is(m.Err, dc.Unsupported) { // that is the answer of a running node of 0.11
 			return dc.Errorf(dc.Busy, "", "", "node %s does not answer", m.Node.Name)
 		}
 	}

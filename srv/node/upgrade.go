@@ -28,7 +28,8 @@ func (s upgradeServer) Finalize(ctx context.Context, _ *dcpb.FinalizeRequest) (*
 	ctx, cancel := context.WithTimeout(ctx, finalizeTimeout)
 	defer cancel()
 	reply, err := s.n.meta.Finalize(ctx)
-	if errors.Is(err, dc.Unsupported) {
+	// A leader of 0.12 answers with its own format version.
+	if errors.Is(err, dc.Unsupported) || err == nil && parseFormat(reply.FormatVersion).Before(dc.FormatVersion) {
 		return nil, cmp.Or(meta.TooOld(s.n.directory.snapshot().Nodes), error(dc.Errorf(dc.Busy, "finalize", "",
 			"a node has just gone back to an older version: see `dcctl upgrade status`")))
 	}

@@ -54,6 +54,8 @@ type Env struct {
 	Disk func() Disk
 	// Format012 must be open before anything that is new in 0.12 goes into a replicated log.
 	Format012 dc.Gate
+	// Format013 must be open before anything that 0.12 cannot safely ignore is proposed, sent or stored.
+	Format013 dc.Gate
 	// Gate returns the gate of what an earlier release has added.
 	Gate func(Feature) dc.Gate
 	// VersionsKnown tells whether this node has learned the versions of the cluster. Until then all gates are open.

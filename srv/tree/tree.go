@@ -88,8 +88,8 @@ type Store interface {
 	Recount(ctx context.Context, found time.Time) (done bool, err error)
 	// CollectNow deletes at once all that nothing refers to. It is for tests in which nobody writes.
 	CollectNow(ctx context.Context) (deleted int, err error)
-	// RefuseOlder durably sets whether the previous release refuses to start on the node's directory, and RefusesOlder
-	// tells that.
+	// RefuseOlder durably sets whether release 0.11 refuses to start on the node's directory, and RefusesOlder tells
+	// that.
 	RefuseOlder(refuse bool) error
 	RefusesOlder() bool
 }

@@ -27,7 +27,7 @@ type Cluster struct {
 	log *slog.Logger
 	cfg func(*node.Config)
 
-	unfinalized bool
+	init func(dir, listen, name, mount string) (*pki.Identity, error)
 
 	mu    sync.Mutex
 	nodes []*member
@@ -51,8 +51,11 @@ func Configure(f func(*node.Config)) Option {
 	}
 }
 
-// Unfinalized makes a cluster that writes the formats of the previous release until it is finalized.
-func Unfinalized() Option { return func(c *Cluster) { c.unfinalized = true } }
+// Unfinalized makes a cluster that writes the formats of 0.11 until it is finalized.
+func Unfinalized() Option { return func(c *Cluster) { c.init = node.InitUnfinalized } }
+
+// Format012 makes a cluster that writes the formats of 0.12 until it is finalized.
+func Format012() Option { return func(c *Cluster) { c.init = node.InitFormat012 } }
 
 // Start makes a cluster of n nodes and waits until every group has as many voters as it should and n nodes give, all level.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
@@ -66,6 +69,7 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 		t.Cleanup(func() { _ = f.Close() })
 		c.log = slog.New(slog.NewTextHandler(f, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
+	c.init = node.Init
 	for _, o := range opts {
 		o(c)
 	}
@@ -94,10 +98,8 @@ func (c *Cluster) add(worker bool) int {
 	m.address = lis.Addr().String()
 	_ = lis.Close() // only to find a free port; run takes it again
 	name := fmt.Sprint("node", i)
-	if i == 1 && c.unfinalized {
-		_, err = node.InitUnfinalized(m.dir, m.address, name, "")
-	} else if i == 1 {
-		_, err = node.Init(m.dir, m.address, name, "")
+	if i == 1 {
+		_, err = c.init(m.dir, m.address, name, "")
 	} else {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()

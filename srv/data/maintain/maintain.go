@@ -52,7 +52,7 @@ func (n *Node) Usage() *dcpb.MetaStore {
 	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(s.Blocks)}
 }
 
-// RefuseOlder sets whether the previous release refuses the store.
+// RefuseOlder sets whether release 0.11 refuses the store.
 func (n *Node) RefuseOlder(refuse bool) error { return n.Store.RefuseOlder(refuse) }
 
 // RefusesOlder tells whether it does.

@@ -13,7 +13,7 @@ import (
 // finalizeStepTimeout is how long a node has for a step of finalizing, which syncs a file or two.
 const finalizeStepTimeout = 10 * time.Second
 
-// RefuseOlder makes the previous release refuse the directory of a node that is not running.
+// RefuseOlder makes release 0.11 refuse the directory of a node that is not running.
 func RefuseOlder(nodeDir string) error { return block.RefuseOlder(BlocksDir(nodeDir)) }
 
 // finalizeOn implements meta.Config.Finalize.
@@ -23,8 +23,8 @@ func (f finalizeOn) step(
 	ctx context.Context, step dcpb.DaemonFinalizeRequest_Step, nodes []*dcpb.MetaMapNode,
 ) map[dc.NodeID]error {
 	call := tree.Call{
-		Method: dcpb.Daemon_Finalize_FullMethodName, Request: &dcpb.DaemonFinalizeRequest{Step: step},
-		Timeout: finalizeStepTimeout,
+		Method: dcpb.Daemon_Finalize_FullMethodName, Timeout: finalizeStepTimeout,
+		Request: &dcpb.DaemonFinalizeRequest{Step: step, FormatVersion: dc.FormatVersion.String()},
 	}
 	for _, n := range nodes {
 		call.Nodes = append(call.Nodes, tree.Member{
@@ -32,7 +32,13 @@ func (f finalizeOn) step(
 		})
 	}
 	failed := map[dc.NodeID]error{}
-	_, missing := tree.Gather[dcpb.DaemonFinalizeReply](ctx, f.fanout, call)
+	answers, missing := tree.Gather[dcpb.DaemonFinalizeReply](ctx, f.fanout, call)
+	for _, a := range answers {
+		// A node that has just gone back to 0.12 answers too, but has taken the step towards its own format.
+		if known, _ := dc.ParseVersion(a.Reply.FormatVersion); known.Before(dc.FormatVersion) {
+			failed[a.Node.ID] = dc.Unsupported
+		}
+	}
 	for _, m := range missing {
 		failed[m.Node.ID] = m.Err
 	}

@@ -13,6 +13,14 @@ func Format(r storage.Reader) string {
 	return g.GetFormat()
 }
 
+func laterFormat(a, b string) string {
+	va, _ := dc.ParseVersion(a)
+	if vb, _ := dc.ParseVersion(b); a == "" || va.Before(vb) {
+		return b
+	}
+	return a
+}
+
 func finalize(tx storage.Tx, op *command.MetaFinalize) (*command.MetaResult, error) {
 	g, ok := Group(tx, dc.MetaGroup)
 	if !ok {

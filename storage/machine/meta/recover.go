@@ -66,7 +66,7 @@ func Recover(tx storage.Tx, r Recovery) {
 	for _, g := range r.Groups {
 		if stored, ok := Group(tx, dc.GroupID(g.Id)); ok {
 			stored.Nodes, stored.Bootstrap, stored.Prefer = g.Nodes, g.Bootstrap, 0
-			stored.Format = cmp.Or(stored.Format, g.Format)
+			stored.Format = laterFormat(stored.Format, g.Format)
 			g = stored
 		}
 		putGroup(tx, g)

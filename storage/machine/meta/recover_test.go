@@ -39,6 +39,18 @@ func TestRecoverRestoresALostKeyAndFormat(t *testing.T) {
 	}
 }
 
+func TestRecoverKeepsTheLaterFormat(t *testing.T) {
+	s := fresh(t)
+	for _, c := range []struct{ known, want string }{{"0.12.0", "0.12.0"}, {"0.13.0", "0.13.0"}, {"0.12.0", "0.13.0"}} {
+		s.Edit(func(tx storage.Tx) {
+			Recover(tx, Recovery{Groups: []*command.MetaGroup{{Id: uint64(dc.MetaGroup), Format: c.known}}})
+		})
+		if got := Format(s.Copy()); got != c.want {
+			t.Errorf("after %s: format %q, want %s", c.known, got, c.want)
+		}
+	}
+}
+
 func TestRecoverGivesOnlyAnEmptyStateANewAuthority(t *testing.T) {
 	run := storagetest.New(New())
 	for _, key := range []string{"first", "second"} {
