@@ -63,7 +63,7 @@ func ways(t *testing.T, ways string, test func(*rig)) {
 				t.Skip("this machine, or this user, cannot")
 			}
 			if way == inImage {
-				const build = `mkdir $0/root; for p in /bin/{bash,sleep,cat,grep}; do cp --parents -L $p $(ldd $p | grep -o '/[^ ]*') $0/root; done`
+				const build = `mkdir $0/root; for p in /bin/{bash,sleep,cat,grep,setsid}; do cp --parents -L $p $(ldd $p | grep -o '/[^ ]*') $0/root; done`
 				r.check(exec.Command("bash", "-ec", build, data).Run())
 			}
 			test(r)

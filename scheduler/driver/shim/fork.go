@@ -185,6 +185,9 @@ func find(name string, env []string) (string, error) {
 	return "", fmt.Errorf("%s: command not found: %w in PATH", name, fs.ErrNotExist)
 }
 
+// lastChild makes reap wait until no child is left. The shim is a subreaper, so it then has no descendants either.
+const lastChild = 0
+
 // reap buries children until the first process is among them.
 func (f *forker) reap(first int) unix.WaitStatus {
 	for {
@@ -199,6 +202,8 @@ func (f *forker) reap(first int) unix.WaitStatus {
 			if f.mu.Unlock(); pid == first {
 				return ws
 			}
+		case err == unix.ECHILD && first == lastChild:
+			return 0
 		case err != unix.EINTR:
 			panic("shim: the task is not its child: " + err.Error())
 		}

@@ -88,9 +88,16 @@ func (s *shim) session(conn *Conn, r *Session, fds []int) {
 		_ = conn.Send(cannot(err))
 		return
 	}
+	defer s.spare(c, r.Debugger)()
+	var hangUp chan struct{}
+	if r.Terminal != nil || r.Debugger { // neither an interactive shell nor a debugger ends at the stop signal
+		hangUp = s.hangUp
+	}
 	select {
 	case ws := <-c.ended:
 		_ = conn.Send(exitOf(ws))
+	case <-hangUp:
+		c.hangUp()
 	case <-nextOrder(conn):
 		c.hangUp()
 		_ = conn.Send(Exit{Code: 128 + int(unix.SIGHUP), Cause: Ordered})

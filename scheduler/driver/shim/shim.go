@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -44,12 +43,15 @@ type shim struct {
 	firstPID atomic.Int64  // pid, for other goroutines
 	resolver *os.File      // the sandbox's resolv.conf, if it is mounted on a file of the host
 	renewed  chan struct{} // holds a token when the lease has been extended
+	spared   sync.Map      // the ids of the sessions that get no stop signal
+	hangUp   chan struct{} // closed when the first process has ended within the grace period
 
 	// Of run's goroutine.
 	pid           int
 	deadline      time.Duration
 	latest        int // connection that has given an order
 	tied          bool
+	outlived      bool // hangUp is closed
 	limit         timeLimit
 	grace, giveUp <-chan time.Time
 	exit          Exit
@@ -73,7 +75,7 @@ func Main() int {
 		return mapreduce.Main()
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
-	s.renewed = make(chan struct{}, 1)
+	s.renewed, s.hangUp = make(chan struct{}, 1), make(chan struct{})
 	if err := s.open(); err != nil {
 		fmt.Fprintf(os.Stderr, "dc-shim: dcd starts this program for each task; do not run it by hand (%v)\n", err)
 		return 2
@@ -117,7 +119,9 @@ func (s *shim) run() Exit {
 				s.killAll()
 			}
 		case exit := <-s.ended:
-			return exit
+			if !s.outliveFirst(exit) {
+				return exit
+			}
 		case <-s.giveUp:
 			return Exit{Code: 128 + int(unix.SIGKILL)}
 		case <-s.lease.C:
@@ -181,7 +185,7 @@ func (s *shim) obey(o Order) {
 		s.limit.suspend(*o.Suspend)
 	case o.Tied != nil:
 		s.tied = *o.Tied
-	case o.Signal > 0 && s.pid != 0:
+	case o.Signal > 0 && s.pid != 0 && !s.outlived:
 		_ = unix.Kill(s.pid, unix.Signal(o.Signal))
 	case o.Kill:
 		s.kill(Ordered, "")
@@ -196,17 +200,6 @@ func (s *shim) obey(o Order) {
 func (s *shim) blame(cause Cause, reason string) {
 	if s.exit.Cause == Itself {
 		s.exit.Cause, s.exit.Reason = cause, reason
-	}
-}
-
-func (s *shim) stop(cause Cause, reason string) {
-	switch s.blame(cause, reason); {
-	case s.pid == 0:
-		s.kill(cause, reason)
-	case s.grace == nil:
-		_ = unix.Kill(-s.pid, cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM))
-		_ = unix.Kill(-s.pid, unix.SIGCONT) // a stopped process hears TERM when it goes on
-		s.grace = time.After(s.Grace)
 	}
 }
 

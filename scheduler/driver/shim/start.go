@@ -165,6 +165,7 @@ func (s *shim) exec(c *Conn, command []string, stdio []int) {
 		_ = c.Send(cannot(err))
 		return
 	}
+	defer s.spare(child, false)()
 	select {
 	case ws := <-child.ended:
 		_ = c.Send(exitOf(ws))

@@ -1,0 +1,84 @@
+package shim
+
+import (
+	"cmp"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// stop sends the stop signal to all processes of the task, once, and starts the grace period.
+func (s *shim) stop(cause Cause, reason string) {
+	switch s.blame(cause, reason); {
+	case s.pid == 0:
+		s.kill(cause, reason)
+	case s.grace == nil:
+		targets := s.stopTargets()
+		// A stopped process handles the signal only when it continues. It must continue before its parent ends, or the
+		// kernel sends SIGHUP to its orphaned process group.
+		for _, signal := range []unix.Signal{unix.SIGCONT, cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM), unix.SIGCONT} {
+			for _, target := range targets {
+				_ = unix.Kill(target, signal) // its processes may have ended
+			}
+		}
+		s.grace = time.After(s.Grace)
+	}
+}
+
+// maxListings bounds the search for process groups in a task that keeps making new ones.
+const maxListings = 4
+
+// stopTargets returns arguments for kill(2) that cover each process of the task once. They name the pid namespace or
+// process groups, because the kernel signals those atomically: no concurrent fork escapes, and what a signal handler
+// starts is not hit.
+func (s *shim) stopTargets() (targets []int) {
+	spared := map[int]bool{}
+	for session := range s.spared.Range {
+		spared[session.(int)] = true
+	}
+	if os.Getpid() == 1 && len(spared) == 0 {
+		return []int{-1}
+	}
+	targets = []int{-s.pid}
+	for range maxListings { // a listing can miss a process whose parent ends meanwhile
+		known := len(targets)
+		for _, pid := range Descendants(os.Getpid()) {
+			group, _ := unix.Getpgid(pid)
+			session, _ := unix.Getsid(pid)
+			// A child that has not yet made its session is in the shim's group.
+			if group > 1 && group != os.Getpid() && !spared[session] && !slices.Contains(targets, -group) {
+				targets = append(targets, -group)
+			}
+		}
+		if len(targets) == known {
+			break
+		}
+	}
+	return targets
+}
+
+// spare keeps the stop signal from the session of a child until the result is called. A debugger is no part of the
+// task, and the runtime of an image would pass the signal on to a command that has already got it.
+func (s *shim) spare(c child, debugger bool) (end func()) {
+	if debugger || s.Runtime != nil {
+		s.spared.Store(c.pid, true)
+	}
+	return func() { s.spared.Delete(c.pid) }
+}
+
+// outliveFirst is called when the first process has ended. It tells whether the task goes on, because the others are
+// within their grace period. exit is then sent to s.ended again after the last of them.
+func (s *shim) outliveFirst(exit Exit) bool {
+	if s.grace == nil || s.giveUp != nil || s.outlived {
+		return false
+	}
+	s.outlived = true
+	close(s.hangUp)
+	go func() {
+		s.forker.reap(lastChild)
+		s.ended <- exit
+	}()
+	return true
+}
