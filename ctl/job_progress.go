@@ -15,6 +15,7 @@ const lookEvery = 200 * time.Millisecond
 type jobStatus struct {
 	Phase, Type, Update, Reason                                                     string
 	Desired, Running, Ready, Pending, Succeeded, Failed, Stopped, Version, Outdated int
+	OOM                                                                             int
 }
 
 func readStatus(path string, v any) error {
@@ -79,6 +80,10 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 		case end := <-ended:
 			if end.err != nil {
 				return end.err
+			}
+			if readStatus(dir+"/status", &s) == nil && s.OOM > 0 {
+				env.showLine("")
+				fmt.Fprintf(env.Stderr, "dcctl: %sprocesses were killed at the memory limit; see %s/events\n", warningPrefix, dir)
 			}
 			return say(string(end.text)+whyOf(dir), strings.HasPrefix(string(end.text), "succeeded"))
 		case <-ctx.Done():

@@ -10,10 +10,13 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"strings"
+	"syscall"
 	"time"
 	"unicode/utf8"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 // whyAfter is how long a job may have no running task before the reason is shown.
@@ -35,13 +38,19 @@ type shellSpec struct {
 	Host        bool              `json:"host,omitzero"`
 	CPU         string            `json:"cpu"`
 	Memory      string            `json:"memory"`
+	OOM         string            `json:"oom,omitzero"`
 }
 
 // submit returns the directory of the new job.
 func (s *shellSpec) submit(ctx context.Context, env Env) (string, error) {
 	text, _ := json.Marshal(s)
 	env.Stdin = bytes.NewReader(text)
-	return env.submit(ctx, "-")
+	dir, err := env.submit(ctx, "-")
+	if s.OOM != "" && (errors.Is(err, syscall.EOPNOTSUPP) || errors.Is(err, syscall.EINVAL)) {
+		s.OOM = "" // the upgrade to 0.13 is not finalized, and 0.12 does not know the key; see failure
+		return s.submit(ctx, env)
+	}
+	return dir, err
 }
 
 // A taskResult is a line of a job's file results.
@@ -84,6 +93,8 @@ func (o *taskOutput) load(path string) (err error) {
 func (t *taskResult) failure() (text string) {
 	if t.State != "succeeded" {
 		text = cmp.Or(t.Reason, t.State)
+	} else if strings.Contains(t.Reason, work.RanOutOfMemory) { // of a job that could not have `oom: fail`
+		text = t.Reason
 	}
 	if dropped := t.Stdout.Dropped + t.Stderr.Dropped; dropped > 0 {
 		text = fmt.Sprintf("%s; the first %d bytes of its output are lost, because at most %d MiB are kept "+

@@ -13,6 +13,7 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 // The exit statuses of xargs(1).
@@ -165,7 +166,7 @@ func xargsStatus(t *taskResult) int {
 	switch {
 	case t.failure() == "":
 		return ExitDone
-	case t.Exit == nil:
+	case t.Exit == nil, strings.Contains(t.Reason, work.RanOutOfMemory):
 		return xargsSignalled
 	case *t.Exit == 255:
 		return xargsAborted

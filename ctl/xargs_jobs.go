@@ -90,7 +90,7 @@ func (r *xargsRun) submit(ctx context.Context, job string, tasks []int) error {
 	spec := &shellSpec{
 		Name: job, Type: "batch", Count: len(tasks), Parallel: r.parallel, Retries: r.retries,
 		Command: []string{"/bin/sh", "-c", pageScript, "xargs", inMount, fmt.Sprint(perPage)},
-		CPU:     r.cpu, Memory: r.memory, Constraints: splitConstraints(r.where), Spread: "node",
+		CPU:     r.cpu, Memory: r.memory, OOM: "fail", Constraints: splitConstraints(r.where), Spread: "node",
 	}
 	if r.timeout > 0 {
 		spec.Time = r.timeout.String()

@@ -69,7 +69,7 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return append([]synth.Pair{
+	pairs := append([]synth.Pair{
 		{Key: "phase", Value: phase(s)},
 		{Key: "type", Value: s.Type()},
 		{Key: "desired", Value: s.Count},
@@ -89,7 +89,11 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "submitted", Value: when(s.SubmittedMs)},
 		{Key: "ended", Value: when(s.EndedMs)},
 		{Key: "owner", Value: s.Owner.GetUid()},
-	}, stagePairs(s.Stages)...), nil
+	}, stagePairs(s.Stages)...)
+	if s.OutOfMemory > 0 {
+		pairs = append(pairs, synth.Pair{Key: "oom", Value: s.OutOfMemory})
+	}
+	return pairs, nil
 }
 
 func phase(j *work.Job) string {

@@ -121,7 +121,7 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []synth.Pair{
+	pairs := []synth.Pair{
 		{Key: "state", Value: work.Word(now.State)},
 		{Key: "ready", Value: now.ReadyMs != 0},
 		{Key: "node", Value: node},
@@ -136,7 +136,11 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "placed", Value: when(now.PlacedMs)},
 		{Key: "started", Value: when(now.StartedMs)},
 		{Key: "ended", Value: when(now.EndedMs)},
-	}, nil
+	}
+	if now.OutOfMemory {
+		pairs = append(pairs, synth.Pair{Key: "oom", Value: true})
+	}
+	return pairs, nil
 }
 
 func (t task) usage(ctx context.Context) ([]synth.Pair, error) {

@@ -38,6 +38,8 @@ type Config struct {
 	Secrets func(ctx context.Context, job uint64, version uint32) (map[string][]byte, error)
 	// Flush commits the node's changes to files with write-back, before a task's end is reported. Optional.
 	Flush func(context.Context) error
+	// Format013 says whether outcomes may have the fields that are new in 0.13. A leader of 0.12 would log them.
+	Format013 dc.Gate
 }
 
 const (

@@ -41,6 +41,9 @@ type task struct {
 
 	gap bool // of copyOutput: its last append has failed
 
+	telling sync.Mutex // keeps reports of the running task in order
+	told    *running   // the last of them; nil if this daemon has made none
+
 	saving   sync.Mutex
 	progress driver.Progress
 }
@@ -85,14 +88,11 @@ func closed(c <-chan struct{}) bool {
 func (t *task) tell(o *work.Outcome) {
 	a := t.agent
 	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
+	o.OutOfMemory = closed(t.outOfMemory()) && a.cfg.Format013.Check() == nil
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()
 	nudge(a.news)
-}
-
-func (t *task) tellRunning(ready bool, reason string) {
-	t.tell(&work.Outcome{What: work.Outcome_RUNNING, Ready: ready, Pid: uint32(t.process.PID()), Ports: t.process.Task().Ports, Reason: reason})
 }
 
 // run sees the task to its end. If ctx ends before, it leaves it as it is.
@@ -202,12 +202,16 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	var copier, checks sync.WaitGroup
 	copier.Go(func() { t.copyOutput(ctx) })
 	alive, stop := context.WithCancel(ctx)
+	oom := t.outOfMemory()
 	for started := p.Started(); ctx.Err() == nil && !closed(p.Done()); {
 		select {
 		case <-started:
 			started = nil
 			t.begun(alive, &checks, s.adopted)
 			s.begun = true
+		case <-oom:
+			oom = nil
+			t.tellAgain()
 		case <-t.woken:
 		case <-s.overdue:
 			p.Abort()

@@ -137,6 +137,9 @@ func (d *Driver) enter(p *Process) {
 		d.unsandboxed.Add(1)
 	}
 	d.mu.Unlock()
+	if p.adopted {
+		p.checkMemory()
+	}
 	p.announce(func(e Extension) func(*Process) { return e.Began })
 }
 

@@ -125,6 +125,10 @@ func (p *Process) mounts() []specs.Mount {
 		{Destination: "/sys", Type: "sysfs", Source: "sysfs", Options: []string{"ro", "nosuid", "nodev", "noexec"}},
 		{Destination: "/dev", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "mode=755", "size=1m"}},
 	}
+	if p.CgroupView != nil && p.RootID == 0 { // with a user namespace it gets all of the sandbox's /sys
+		mounts = append(mounts,
+			specs.Mount{Destination: shim.CgroupPath, Type: "bind", Source: shim.CgroupPath, Options: []string{"rbind"}})
+	}
 	shared := []string{"/dev/pts", "/dev/shm", shim.SyslogPath, "/tmp", shim.WorkPath, shim.TreePath}
 	if p.HasSecrets {
 		shared = append(shared, shim.SecretsPath)

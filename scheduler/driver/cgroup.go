@@ -2,7 +2,6 @@ package driver
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -60,8 +59,11 @@ func detect() hierarchies {
 				continue
 			}
 			for c := range strings.SplitSeq(right[2], ",") {
-				if slices.Contains(controllers, c) && h.v1[c] == "" {
+				if slices.Contains(shownControllers, c) && h.v1[c] == "" {
 					h.v1[c] = filepath.Join(left[4], own[c])
+					if !slices.Contains(controllers, c) && unix.Access(h.v1[c], unix.F_OK) != nil {
+						h.v1[c] = left[4] // a container has only its own group mounted
+					}
 				}
 			}
 		}
@@ -101,7 +103,8 @@ type group struct {
 func nodeGroup(name, delegated string) group {
 	h, g := detect(), group{V1: map[string]string{}}
 	for c, base := range h.v1 {
-		if dir := filepath.Join(base, cgroupRoot, name); os.MkdirAll(dir, 0o755) == nil {
+		dir := filepath.Join(base, cgroupRoot, name)
+		if slices.Contains(controllers, c) && makeReadable(filepath.Dir(dir), dir) == nil {
 			g.V1[c] = dir
 		}
 	}
@@ -114,13 +117,24 @@ func nodeGroup(name, delegated string) group {
 	}
 	for _, base := range bases {
 		dir, shims := filepath.Join(base, cgroupRoot, name), filepath.Join(base, cgroupRoot, shimsGroup)
-		if os.MkdirAll(shims, 0o755) == nil && canEnter(shims) && os.MkdirAll(dir, 0o755) == nil {
+		if os.MkdirAll(shims, 0o755) == nil && canEnter(shims) && makeReadable(filepath.Dir(dir), dir) == nil {
 			g.V2 = dir
 			enable(base, filepath.Dir(dir), dir)
 			break
 		}
 	}
 	return g
+}
+
+// makeReadable makes cgroups in which tasks of all users can read their limits, whatever the daemon's umask.
+func makeReadable(dirs ...string) error {
+	for _, dir := range dirs {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return err
+		}
+		_ = os.Chmod(dir, 0o755) // another user's daemon may own it
+	}
+	return nil
 }
 
 // canEnter tries to fork into a group, which takes Linux 5.7 and a clone3 that no filter refuses.
@@ -198,10 +212,8 @@ func get(dir, file, key string) int64 {
 
 // create makes a task's groups and sets its limits. Those that cannot be set it names in note.
 func (g group) create(s *jobspec.Spec) (note string, err error) {
-	for _, dir := range g.dirs() {
-		if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-			return "", err
-		}
+	if err := makeReadable(g.dirs()...); err != nil {
+		return "", err
 	}
 	milli, bytes := s.Need[work.CPU], s.Need[work.Memory]*dc.MiB
 	if s.Preemptible {
@@ -230,10 +242,16 @@ func (g group) create(s *jobspec.Spec) (note string, err error) {
 
 // oom tells whether the kernel has killed a process of the group for want of memory.
 func (g group) oom() bool {
+	dir, file := g.oomCounter()
+	return get(dir, file, "oom_kill ") > 0
+}
+
+// oomCounter names the file with the line oom_kill. dir is empty without cgroups.
+func (g group) oomCounter() (dir, file string) {
 	if dir := g.V1["memory"]; dir != "" {
-		return get(dir, "memory.oom_control", "oom_kill ") > 0
+		return dir, "memory.oom_control"
 	}
-	return get(g.V2, "memory.events", "oom_kill ") > 0
+	return g.V2, "memory.events"
 }
 
 // cpu is in microseconds.

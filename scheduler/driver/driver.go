@@ -68,6 +68,7 @@ type Driver struct {
 	closing chan struct{}
 	follows sync.WaitGroup
 
+	ownV1       map[string]string // the daemon's cgroups, by controller
 	extensions  []Extension
 	unsandboxed atomic.Int64 // of the live tasks
 	debuggers   atomic.Int32
@@ -110,6 +111,7 @@ func New(cfg Config) (_ *Driver, err error) {
 		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(name, cfg.Cgroup),
 		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
 	}
+	d.ownV1 = detect().v1
 	if cfg.Cgroup != "" {
 		d.former.V2 = filepath.Join(detect().v2, cgroupRoot, name)
 	}
@@ -121,7 +123,9 @@ func New(cfg Config) (_ *Driver, err error) {
 	if d.sandbox = !cfg.NoSandbox && canIsolate(); d.sandbox && cfg.Data != nil {
 		d.runtime = d.findRuntime()
 	}
-	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0)
+	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0,
+		"limits", len(d.MissingControllers()) == 0)
+	d.follows.Go(d.watchMemory)
 	return d, nil
 }
 
@@ -157,6 +161,7 @@ func (d *Driver) Labels() map[string]string {
 func (d *Driver) Close() {
 	close(d.closing)
 	for _, p := range d.processes() {
+		p.checkMemory()
 		p.detach()
 	}
 	d.follows.Wait()

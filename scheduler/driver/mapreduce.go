@@ -15,11 +15,15 @@ import (
 // task's directory and root the tree, both as the task sees them.
 func (p *Process) describeMapReduce(dir, root string) {
 	s, m := p.Task().Spec, &p.Task().Spec.MapReduce
+	oomFile := ""
+	if dir, file := p.Group.oomCounter(); dir != "" {
+		oomFile = p.pathInTask(dir, file)
+	}
 	p.Script, _ = json.Marshal(mapreduce.Job{
 		Root: root, Input: s.Input, InputList: m.InputList, Workdir: s.Workdir,
 		Output: path.Clean(m.Output), Scratch: m.Scratch(p.Task().Attempt.Job),
 		Map: m.Map, Combine: m.Combine, Reduce: m.Reduce, Reducers: m.Reducers,
-		SplitBytes: m.SplitBytes, MemoryBytes: s.Need[work.Memory] * dc.MiB,
+		SplitBytes: m.SplitBytes, MemoryBytes: s.Need[work.Memory] * dc.MiB, OOMFile: oomFile,
 	})
 	program := "/proc/self/exe"
 	if p.OwnProgram = p.Sandbox; p.OwnProgram {

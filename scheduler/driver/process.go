@@ -2,7 +2,6 @@ package driver
 
 import (
 	"encoding/json"
-	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -13,7 +12,6 @@ import (
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
-	"missingos/srv/dc/work"
 )
 
 // What the daemon keeps in a task's directory, beside the shim's files.
@@ -42,6 +40,7 @@ type Process struct {
 	freezer   freezer
 	timers    *suspend.Timers
 	exitWatch exitWatch
+	oom       oomState
 
 	hasSessions, hasDebugger atomic.Bool // its shim can run sessions; one of them is a debugger
 	sessions                 atomic.Int32
@@ -53,7 +52,7 @@ type Process struct {
 func (d *Driver) newProcess(name string) *Process {
 	return &Process{
 		berth: &berth{}, driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
-		timers: suspend.New(),
+		timers: suspend.New(), oom: oomState{killed: make(chan struct{})},
 	}
 }
 
@@ -156,10 +155,7 @@ func (p *Process) inquire() {
 	if p.aborted.Load() && p.exit.Cause == shim.Itself && p.exit.Code != 0 { // the shim saw it die first
 		p.exit.Cause = shim.Lost
 	}
-	if t := p.Task(); t != nil && p.exit.Code != 0 && (p.exit.Cause == shim.Itself || p.exit.Code == shim.CannotStart) && p.Group.oom() {
-		p.exit.Cause, p.exit.Reason = shim.Failed, fmt.Sprintf("it ran out of memory: its limit is %s", work.Memory.Format(t.Spec.Need[work.Memory]))
-		_ = writeJSON(p.path(shim.ExitFile), p.exit)
-	}
+	p.addOOMToExit()
 }
 
 // bury makes sure that nothing runs any more: an end that is none is never reported.

@@ -103,7 +103,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		return err
 	}
 	if p.Sandbox {
-		p.Resolver = d.resolver(t)
+		p.Resolver, p.CgroupView = d.resolver(t), p.Group.view(d.ownV1)
 	}
 	if u, err := user.LookupId(strconv.FormatUint(uint64(p.UID), 10)); err == nil {
 		p.Account = map[string]string{"HOME": u.HomeDir, "USER": u.Username, "LOGNAME": u.Username}

@@ -127,9 +127,11 @@ func TestAnExecutedCommandGetsTheStopSignalOnce(t *testing.T) {
 	ways(t, everyWay, func(r *rig) {
 		p := r.up("grace=5m", saver+"echo up; exec sleep 1000")
 		got := ""
-		command := &work.Exec{Command: []string{"bash", "-c",
+		command := &work.Exec{Command: []string{
+			"bash", "-c",
 			"bash saver exec & until [ -e exec.up ]; do sleep 0.05; done; trap 'echo TERM' TERM; echo up; " +
-				"until wait; do :; done"}}
+				"until wait; do :; done",
+		}}
 		_ = p.Exec(r.Context(), command, func(out *work.ExecOutput) error { // the task may end before the answer
 			if got += string(out.Stdout); got == "up\n" {
 				p.Order(shim.Order{Stop: true})

@@ -42,6 +42,8 @@ func (k *key) schema() object {
 	switch items := k.get(); {
 	case k.name == "type":
 		o["enum"] = kinds
+	case k.name == "oom":
+		o["enum"], o["default"] = []string{"report", "fail"}, items[0]
 	case k.name == "time" || k.name == "array":
 		o["type"] = []string{"string", "integer"}
 	case k.form == numberForm || k.form == flagForm:

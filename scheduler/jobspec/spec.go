@@ -56,6 +56,7 @@ type Spec struct {
 	Slurm                 bool // tasks get [Spec.SlurmEnv]
 
 	Need        work.Amount
+	OOMFail     bool // see [Spec.FailsOnOOM]
 	Pids        int
 	Time, Grace time.Duration
 	Retries     int

@@ -26,6 +26,9 @@ type Submission struct {
 	SharedName bool
 	// Warnings name the lines that have no effect, or perhaps another one than their author meant.
 	Warnings []string
+
+	// OOMLine is the line of the key oom, if Text has it.
+	OOMLine int
 }
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
@@ -58,10 +61,21 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if shut != nil && kept.newer != "" {
 		return nil, dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", cmp.Or(p.newer, kept.newer), shut)
 	}
+	if _, said := kept.seen["oom"]; said {
+		sub.OOMLine = p.seen["oom"].line
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
 	return sub, nil
+}
+
+// CheckFormat013 refuses a spec that release 0.12 cannot read while the gate of 0.13 is shut.
+func (s *Submission) CheckFormat013(format013 dc.Gate) error {
+	if shut := format013.Check(); shut != nil && s.OOMLine != 0 {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: oom: %w", s.OOMLine, shut)
+	}
+	return nil
 }
 
 // Accept is [Read] for a caller that needs the spec and its text only.

@@ -38,6 +38,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		trees = s.cfg.Trees()
 	}
 	accepted, err := jobspec.ReadWithTrees(r.Spec, func() error { return shut }, trees)
+	if err == nil {
+		err = accepted.CheckFormat013(s.cfg.Format013)
+	}
 	if err != nil {
 		return nil, err
 	}

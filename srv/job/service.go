@@ -41,6 +41,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Format013 says the same of 0.13.
+	Format013 dc.Gate
 
 	// Auth judges requests by the policy. Without it the mode is open, and there are no rules.
 	Auth Authority

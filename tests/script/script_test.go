@@ -62,7 +62,7 @@ func run(t *testing.T, dir string, faults bool) {
 	testscript.Run(t, testscript.Params{
 		Dir:             dir,
 		ContinueOnError: true,
-		Condition: func(name string) (bool, error) { // sandbox, images: as the daemon has found
+		Condition: func(name string) (bool, error) { // sandbox, images, limits: as the daemon has found
 			if name == "root" {
 				return os.Geteuid() == 0, nil
 			}

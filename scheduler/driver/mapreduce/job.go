@@ -33,6 +33,7 @@ type Job struct {
 	Map, Combine, Reduce                []string // one word is a line for the shell
 	Reducers                            int
 	SplitBytes, MemoryBytes             int64
+	OOMFile                             string // the file of the task's cgroup that counts OOM kills, if it has one
 }
 
 // A task is one attempt.

@@ -115,6 +115,9 @@ func (t *task) commit(name string, write func(io.Writer) error) error {
 	}
 	mine := temporary(t.attempt)
 	err := writeSynced(mine, write)
+	if killed := t.checkMemory(); killed != nil { // it also explains why a command has failed
+		err = killed
+	}
 	if err == nil {
 		if err = renameNew(mine, name); err == nil {
 			return nil

@@ -104,7 +104,7 @@ func (f *forker) forkEntering(program string, command []string, attr *syscall.Pr
 	defer failures.Close()
 	attr.Env, attr.Dir, attr.Files = []string{"GOMAXPROCS=1"}, WorkPath, append(attr.Files, uintptr(e), theirs.Fd())
 	sys := attr.Sys
-	sys.Cloneflags, sys.Chroot = unix.CLONE_NEWUSER, rootInSite
+	sys.Cloneflags, sys.Chroot = sys.Cloneflags|unix.CLONE_NEWUSER, rootInSite
 	sys.UidMappings, sys.GidMappings, sys.GidMappingsEnableSetgroups = IDMappings(b.RootID), IDMappings(b.RootID), true
 	// The second stage begins as the host's root, since the task's ids may have no permission to run our program.
 	sys.Credential, sys.AmbientCaps = nil, []uintptr{unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_SETPCAP}

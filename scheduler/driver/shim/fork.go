@@ -108,6 +108,9 @@ func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (in
 	if f.cgroup != nil {
 		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(f.cgroup.Fd())
 	}
+	if b.CgroupView != nil { // its root is the cgroups that the child begins in
+		attr.Sys.Cloneflags = unix.CLONE_NEWCGROUP
+	}
 	program, err := find(command[0], b.Env)
 	if err != nil {
 		return 0, nil, err

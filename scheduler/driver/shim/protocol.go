@@ -68,6 +68,10 @@ type Brief struct {
 	Contained      bool   `json:",omitempty"`
 	RootID         uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
+
+	// CgroupView has the cgroups that a sandbox shows, by their names in CgroupPath: "." for the v2 hierarchy alone,
+	// or else lists of v1 controllers and "unified". With it the task has a cgroup namespace.
+	CgroupView map[string]string `json:",omitempty"`
 }
 
 // An Order goes to a shim. The task begins with the first Deadline.
@@ -106,6 +110,8 @@ type Exit struct {
 	Code   int // of its first process; 128 + the signal that ended it; or one of the two below
 	Cause  Cause
 	Reason string
+
+	OutOfMemory bool `json:",omitempty"` // set by the daemon: Reason tells of an OOM kill
 }
 
 // Exit codes of a task that has not begun, as a shell's.

@@ -124,13 +124,14 @@ func (b *builder) host(s *shim) {
 	for _, name := range own {
 		b.mkdir(0o755, root+"/"+name)
 	}
-	if s.Runtime != nil { // it wants to see cgroups; that it cannot write to them keeps the task in ours
+	if s.Runtime != nil && s.CgroupView == nil { // it wants to see cgroups; that it cannot write to them keeps the task in ours
 		b.bind("/sys", root+"/sys")
 	} else if s.PrivateNetwork { // the host's would list the host's interfaces
 		b.mount("sysfs", root+"/sys", "sysfs", unix.MS_NOEXEC, "")
 	} else {
 		b.mount("/sys", root+"/sys", "", unix.MS_BIND, "")
 	}
+	b.cgroups(s.CgroupView)
 	b.resolver(s)
 	b.do("hide", "mounts of /dc", hideTrees)
 	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {

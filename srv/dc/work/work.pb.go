@@ -664,9 +664,10 @@ type Job struct {
 	SubmittedMs   int64                  `protobuf:"varint,26,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	UpdatedMs     int64                  `protobuf:"varint,27,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
 	EndedMs       int64                  `protobuf:"varint,28,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	Stages        *Stages                `protobuf:"bytes,31,opt,name=stages,proto3" json:"stages,omitempty"`  // of a map/reduce job, whose kind is BATCH
-	Events        uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"` // number of its last Events
-	Reason        string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`  // why it ended early, or its update did
+	Stages        *Stages                `protobuf:"bytes,31,opt,name=stages,proto3" json:"stages,omitempty"`                                 // of a map/reduce job, whose kind is BATCH
+	Events        uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"`                                // number of its last Events
+	Reason        string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`                                 // why it ended early, or its update did
+	OutOfMemory   uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -930,6 +931,13 @@ func (x *Job) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *Job) GetOutOfMemory() uint32 {
+	if x != nil {
+		return x.OutOfMemory
+	}
+	return 0
 }
 
 // A Freeze is a pause that ends by itself. It is set behind the gate of 0.12.
@@ -1527,6 +1535,7 @@ type Task struct {
 	Ports          []uint32               `protobuf:"varint,19,rep,packed,name=ports,proto3" json:"ports,omitempty"`                   // in the spec's order
 	Sealed         *Sealed                `protobuf:"bytes,20,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	HealthyUntilMs int64                  `protobuf:"varint,21,opt,name=healthy_until_ms,json=healthyUntilMs,proto3" json:"healthy_until_ms,omitempty"` // when it last ceased to be ready after having been so for Shape.healthy_ms
+	OutOfMemory    bool                   `protobuf:"varint,22,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"`          // a process of this attempt was killed for lack of memory
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1706,6 +1715,13 @@ func (x *Task) GetHealthyUntilMs() int64 {
 		return x.HealthyUntilMs
 	}
 	return 0
+}
+
+func (x *Task) GetOutOfMemory() bool {
+	if x != nil {
+		return x.OutOfMemory
+	}
+	return false
 }
 
 // Sealed says which bytes of an attempt's outputs are in /dc/data.
@@ -2637,8 +2653,9 @@ type Outcome struct {
 	Exit          int32                  `protobuf:"varint,9,opt,name=exit,proto3" json:"exit,omitempty"`
 	Reason        string                 `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
 	Sealed        *Sealed                `protobuf:"bytes,11,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	Splits        uint32                 `protobuf:"varint,12,opt,name=splits,proto3" json:"splits,omitempty"` // found by task 0 of a map/reduce job
-	Near          []*Version_Near        `protobuf:"bytes,13,rep,name=near,proto3" json:"near,omitempty"`      // by split
+	Splits        uint32                 `protobuf:"varint,12,opt,name=splits,proto3" json:"splits,omitempty"`                                // found by task 0 of a map/reduce job
+	Near          []*Version_Near        `protobuf:"bytes,13,rep,name=near,proto3" json:"near,omitempty"`                                     // by split
+	OutOfMemory   bool                   `protobuf:"varint,14,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // see Task; only with the formats of 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2762,6 +2779,13 @@ func (x *Outcome) GetNear() []*Version_Near {
 		return x.Near
 	}
 	return nil
+}
+
+func (x *Outcome) GetOutOfMemory() bool {
+	if x != nil {
+		return x.OutOfMemory
+	}
+	return false
 }
 
 // A Heartbeat renews a node's lease and asks for its Orders.
@@ -4143,7 +4167,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\x9b\n" +
+	"dc.work.v1\"\xbf\n" +
 	"\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
@@ -4180,7 +4204,8 @@ const file_work_proto_rawDesc = "" +
 	"\bended_ms\x18\x1c \x01(\x03R\aendedMs\x12*\n" +
 	"\x06stages\x18\x1f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x12\x16\n" +
 	"\x06events\x18\x1d \x01(\x04R\x06events\x12\x16\n" +
-	"\x06reason\x18\x1e \x01(\tR\x06reason\x1a9\n" +
+	"\x06reason\x18\x1e \x01(\tR\x06reason\x12\"\n" +
+	"\rout_of_memory\x18* \x01(\rR\voutOfMemory\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -4264,7 +4289,7 @@ const file_work_proto_rawDesc = "" +
 	"delegation\x18\b \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xb8\x06\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\x06\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -4289,7 +4314,8 @@ const file_work_proto_rawDesc = "" +
 	"failing_ms\x18\x12 \x01(\x03R\tfailingMs\x12\x14\n" +
 	"\x05ports\x18\x13 \x03(\rR\x05ports\x12*\n" +
 	"\x06sealed\x18\x14 \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12(\n" +
-	"\x10healthy_until_ms\x18\x15 \x01(\x03R\x0ehealthyUntilMs\"U\n" +
+	"\x10healthy_until_ms\x18\x15 \x01(\x03R\x0ehealthyUntilMs\x12\"\n" +
+	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
 	"\n" +
@@ -4418,7 +4444,7 @@ const file_work_proto_rawDesc = "" +
 	"\aCLEANED\x10\b\x12\b\n" +
 	"\x04FIRE\x10\x06\x12\b\n" +
 	"\x04THAW\x10\n" +
-	"\"\xaa\x03\n" +
+	"\"\xce\x03\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -4433,7 +4459,8 @@ const file_work_proto_rawDesc = "" +
 	" \x01(\tR\x06reason\x12*\n" +
 	"\x06sealed\x18\v \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12\x16\n" +
 	"\x06splits\x18\f \x01(\rR\x06splits\x12,\n" +
-	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\"E\n" +
+	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\"\n" +
+	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +

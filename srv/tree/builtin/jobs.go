@@ -36,7 +36,8 @@ func (b *set) jobsTree() tree.Tree {
 		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
-			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
+			Format013: env.Format013,
+			Registry:  jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
@@ -123,7 +124,7 @@ func (b *set) tasksTree() tree.Tree {
 func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
 	return agent.Start(agent.Config{
-		Flush: b.writeback.Flush,
+		Flush: b.writeback.Flush, Format013: env.Format013,
 		Offer: func() *work.Node {
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)

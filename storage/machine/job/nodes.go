@@ -70,7 +70,7 @@ func (j *openJob) runs(t *work.Task, o *work.Outcome) {
 		j.Running++
 		j.tellOf(t, "started", "")
 	}
-	if t.Cause == work.Task_NONE {
+	if j.noteOutOfMemory(t, o); t.Cause == work.Task_NONE {
 		t.Reason = o.Reason
 	}
 	switch {
@@ -89,8 +89,18 @@ func (j *openJob) runs(t *work.Task, o *work.Outcome) {
 	j.put(t)
 }
 
+// noteOutOfMemory records the first OOM kill of an attempt.
+func (j *openJob) noteOutOfMemory(t *work.Task, o *work.Outcome) {
+	if o.OutOfMemory && !t.OutOfMemory {
+		t.OutOfMemory = true
+		j.OutOfMemory++
+		j.tellOf(t, "oom", "a process was killed because the task "+work.RanOutOfMemory)
+	}
+}
+
 // leave takes an attempt that is over off its node.
 func (j *openJob) leave(t *work.Task, o *work.Outcome) {
+	j.noteOutOfMemory(t, o)
 	reserve(j.s.room(t.Node), j.shape(t.Version), -1)
 	if j.Placed[t.Version]--; j.Placed[t.Version] == 0 {
 		delete(j.Placed, t.Version)

@@ -199,7 +199,7 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 
 func (j *openJob) beginUpdate(shape *work.Shape) {
 	j.Effective, j.UpdatedMs, j.Reason = shape.Effective, j.s.Clock(), ""
-	j.Succeeded, j.Failed, j.Stopped = 0, 0, 0
+	j.Succeeded, j.Failed, j.Stopped, j.OutOfMemory = 0, 0, 0, 0
 	switch {
 	case !j.Kind.Endless() || j.Top == 0:
 		j.Stable, j.FiredMs = j.Effective, j.s.Clock()

@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"testing"
+
+	"missingos/scheduler/driver"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// starved is a running process that may have had an OOM kill.
+type starved struct {
+	Process
+	killed chan struct{}
+}
+
+func (starved) Task() *driver.Task             { return &driver.Task{} }
+func (starved) PID() int                       { return 7 }
+func (p starved) OutOfMemory() <-chan struct{} { return p.killed }
+
+func (p starved) OOMNote() string {
+	if closed(p.killed) {
+		return "killed"
+	}
+	return ""
+}
+
+func TestAnOOMKillKeepsReadinessAndUsesItsFieldOnlyAfterTheUpgrade(t *testing.T) {
+	for _, gate := range []dc.Gate{nil, func() error { return dc.Unsupported }} {
+		a, p := &Agent{cfg: Config{Format013: gate}, tasks: map[string]*task{}}, starved{killed: make(chan struct{})}
+		task := a.add(&work.Attempt{Job: 1}, 1)
+		task.process = p
+		task.tellAgain() // its readiness is not known
+		task.tellRunning(true, "note")
+		close(p.killed)
+		task.tellAgain()
+		if len(a.outcomes) != 2 || a.outcomes[0].OutOfMemory {
+			t.Fatalf("outcomes: %v", a.outcomes)
+		}
+		if o := a.outcomes[1]; !o.Ready || o.Reason != "note; killed" || o.OutOfMemory != (gate == nil) {
+			t.Errorf("with the gate open (%v): %v", gate == nil, o)
+		}
+	}
+}
