@@ -32,8 +32,8 @@ MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline` and `make compat-fixture` record.
-RELEASE ?= 0.11
-RELEASE_COMMIT ?= e29cfaa
+RELEASE ?= 0.12
+RELEASE_COMMIT ?= 4302b492
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...

@@ -20,6 +20,7 @@ import (
 // Files in the directory of a release, beside its scripts and their output.
 const (
 	archiveFile   = "node.tar.gz"
+	backupFile    = "backup.tar.gz" // has the directory backup, and the identity that decrypts it in key.txt
 	recordingFile = "recording.json"
 )
 

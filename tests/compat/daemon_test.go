@@ -23,10 +23,13 @@ import (
 // stepTimeout bounds a start of the daemon, and one script.
 const stepTimeout = 90 * time.Second
 
-// TestMain also makes the test binary a daemon and its task shim, as dcd is. Unlike dcd it can be given a clock and a
-// boot id.
+// TestMain also makes the test binary dcctl, a daemon and its task shim. Unlike dcd, the daemon can be given a clock
+// and a boot id.
 func TestMain(m *testing.M) {
 	switch {
+	case filepath.Base(os.Args[0]) == "dcctl":
+		env := &ctl.Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv}
+		os.Exit(ctl.Main(context.Background(), env, os.Args[1:]))
 	case len(os.Args) > 1 && os.Args[1] == "shim":
 		os.Exit(shim.Main())
 	case len(os.Args) == 3 && os.Args[1] == "daemon":
@@ -63,7 +66,9 @@ func serve(config string) error {
 // A machine is a data directory, a mount point, and at most one daemon that runs on them.
 type machine struct {
 	t               *testing.T
+	name            string
 	dir, mount, log string
+	scratch         string // for the scripts; it is in their PATH, and has the daemon's dcctl
 	daemon          *exec.Cmd
 	exited          chan struct{}
 }
@@ -72,7 +77,9 @@ func newMachine(t *testing.T) *machine {
 	// The name of t.TempDir can be too long for the path of the daemon's socket.
 	root, err := os.MkdirTemp("", "dc-compat-")
 	must(t, err)
-	m := &machine{t: t, dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log"}
+	m := &machine{
+		t: t, name: "n1", dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log", scratch: root + "/scratch",
+	}
 	t.Cleanup(func() {
 		if m.daemon != nil {
 			m.stop(syscall.SIGINT)
@@ -85,7 +92,15 @@ func newMachine(t *testing.T) *machine {
 	must(t, os.Chmod(root, 0o755))
 	must(t, os.Mkdir(m.dir, 0o700))
 	must(t, os.Mkdir(m.mount, 0o755))
+	must(t, os.Mkdir(m.scratch, 0o755))
 	return m
+}
+
+// installDcctl copies a program to where the scripts find it, also as other users.
+func (m *machine) installDcctl(program string) {
+	if _, err := os.Stat(m.scratch + "/dcctl"); err != nil {
+		command(m.t, "install", program, m.scratch+"/dcctl")
+	}
 }
 
 // start runs a daemon and waits until all trees answer.
@@ -120,9 +135,10 @@ func (m *machine) startToday(bootID string, clockOffset time.Duration) {
 	must(m.t, err)
 	self, err := os.Executable()
 	must(m.t, err)
+	m.installDcctl(self)
 	m.start(self, "daemon", string(config))
 	m.await("the node reports today's version", func() error {
-		status, err := os.ReadFile(filepath.Join(m.mount, "nodes/n1/status"))
+		status, err := os.ReadFile(filepath.Join(m.mount, "nodes", m.name, "status"))
 		if err == nil && !bytes.Contains(status, []byte("\nversion "+node.Version+"\n")) {
 			return fmt.Errorf("its status is\n%s", status)
 		}
@@ -178,9 +194,12 @@ func (m *machine) run(release, name string) string {
 	must(m.t, err)
 	ctx, cancel := context.WithTimeout(m.t.Context(), stepTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c", `umask 022; cd "$1"; . "$2"; . "$3"`,
-		"bash", m.mount, filepath.Join(filepath.Dir(script), "../functions.sh"), script)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC"}
+	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c", `umask 022; cd "$1"; . "$testdata/functions.sh"; . "$2"`,
+		"bash", m.mount, script)
+	cmd.Env = []string{
+		"PATH=" + m.scratch + ":" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC", "DC_DIR=" + m.dir, "DC_MOUNT=" + m.mount,
+		"scratch=" + m.scratch, "testdata=" + filepath.Dir(filepath.Dir(script)),
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var trace bytes.Buffer

@@ -1,13 +1,16 @@
 // Package compat checks that what a release stored opens whole in today's code.
 //
-// testdata/0.11/node.tar.gz is the data directory of a one-node cluster, written by the binaries of that release. They
-// ran write.sh, stopped cleanly, started again, ran write-more.sh and were killed with SIGKILL. So the directory has
-// state on disk, and entries that are only in the log.
+// testdata/RELEASE/node.tar.gz is the data directory of a one-node cluster, written by the binaries of that release.
+// They ran write.sh, stopped cleanly, started again, ran write-more.sh and were killed with SIGKILL. So the directory
+// has state on disk, and entries that are only in the log. The scripts of a release begin with those of the one before.
 //
 // The release then opened a copy and ran three more scripts: read.sh prints everything, continue.sh writes to each
 // tree, and after another SIGKILL reread.sh prints the result. Their output is in the .out files. The test does the
 // same with today's code and must get the same output. Last it advances the clock and runs later.sh, which checks that
 // stored deadlines take effect.
+//
+// backup.tar.gz has a backup that the release made of that directory, and the key that was made up to encrypt it. The
+// test restores it, and restored.sh must print what it did after the release's own restore.
 //
 // The test does not depend on the date, because the node's clock is set to the time of the recording and an expired
 // certificate is replaced. It needs root, because the files have several owners.
@@ -15,5 +18,5 @@
 // `make compat-fixture` builds the release from git and records again. That is needed only when a script changes.
 // Never edit an .out file: it is what users of the release saw.
 //
-// testdata/api-0.11.gz is the exported Go API of the release, which `make lint` checks with tests/tools/apicheck.
+// testdata/api-RELEASE.gz is the exported Go API of a release, which `make lint` checks with tests/tools/apicheck.
 package compat

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"filippo.io/age"
 )
 
 var (
@@ -50,14 +52,35 @@ func TestRecord(t *testing.T) {
 	m = unpack(t, release)
 	m.startRelease()
 	save("read.out", m.run(release, "read"))
+	if _, err := os.Stat(filepath.Join(release, "restored.sh")); err == nil {
+		save("restored.out", m.recordBackup(release))
+	}
 	save("continue.out", m.run(release, "continue"))
 	m.stop(syscall.SIGKILL)
 	m.startRelease()
 	save("reread.out", m.run(release, "reread"))
 }
 
+// recordBackup stores a backup of m, and returns what the release prints after restoring it.
+func (m *machine) recordBackup(release string) string {
+	t := m.t
+	key, err := age.GenerateX25519Identity()
+	must(t, err)
+	must(t, os.WriteFile(m.scratch+"/key.txt", []byte(key.String()+"\n"), 0o600))
+	command(t, m.scratch+"/dcctl", "--dir", m.dir, "backup", "create", m.scratch+"/backup",
+		"--encrypt-to", key.Recipient().String())
+	command(t, "tar", "-czf", filepath.Join(release, backupFile), "-C", m.scratch, "--sort=name", "backup", "key.txt")
+
+	r := unpackBackup(t, release)
+	command(t, *recordDaemon, "restore", "--from", r.scratch+"/backup", "--identity", r.scratch+"/key.txt",
+		"--dir", r.dir, "--name", r.name, "--listen", "127.0.0.1:0", "--mount", r.mount, "--reserve", "1")
+	r.startRelease()
+	return r.run(release, "restored")
+}
+
 func (m *machine) startRelease() {
 	m.t.Helper()
+	m.installDcctl(filepath.Join(filepath.Dir(*recordDaemon), "dcctl"))
 	m.start(*recordDaemon, "run", "--dir", m.dir, "--listen", "127.0.0.1:0", "--mount", m.mount, "--reserve", "1")
 }
 

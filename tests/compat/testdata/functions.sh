@@ -41,3 +41,22 @@ take() {
 
 # eventually COMMAND...: repeat the command until it succeeds. The test bounds the time of the whole script.
 eventually() { until "$@"; do sleep 0.1; done; }
+
+# refused COMMAND...: print the reason for which the command fails.
+refused() { { ! "$@"; } 2>&1 | grep -v '^+' | sed 's/.*: //'; }
+
+# secret NAME: print the value of a secret, as a task gets it.
+secret() {
+	printf 'name: show-secret\nsecrets: [%s]\ncommand: cat /run/secrets/%s; echo\n' "$1" "$1" >jobs/new
+	cat jobs/show-secret/{wait,tasks/0/stdout}
+}
+
+# await_sample NAME: wait until the node has measured itself again, and note a time after that under the name.
+await_sample() {
+	eventually sh -c "dcctl metrics 'timestamp(dc_node_cpu_seconds_total) > $(date +%s)' | grep -q node="
+	date -u -d '1 second' +%FT%TZ >"data/notes/$1"
+	sleep 1
+}
+
+# sample NAME: print what had been measured at a time that await_sample has noted.
+sample() { call metrics/query "until=$(cat "data/notes/$1") sum(dc_node_cpu_seconds_total)"; }

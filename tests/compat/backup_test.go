@@ -1,0 +1,62 @@
+package compat
+
+import (
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"missingos/srv/backup"
+	"missingos/srv/backup/store"
+	"missingos/srv/node"
+	"missingos/srv/restore"
+)
+
+func TestABackupOfAReleaseRestoresWhole(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root: the stored files have several owners")
+	}
+	archives, err := filepath.Glob("testdata/*/" + backupFile)
+	if err != nil || len(archives) == 0 {
+		t.Fatalf("no recorded backup: %v", err)
+	}
+	for _, archive := range archives {
+		release := filepath.Dir(archive)
+		t.Run(filepath.Base(release), func(t *testing.T) {
+			m := unpackBackup(t, release)
+			made := m.restore()
+			m.startToday("", max(0, time.Until(made.Add(time.Minute))))
+			compare(t, release, "restored", m.run(release, "restored"))
+		})
+	}
+}
+
+func unpackBackup(t *testing.T, release string) *machine {
+	m := newMachine(t)
+	m.name = "restored"
+	command(t, "tar", "-xzf", filepath.Join(release, backupFile), "-C", m.scratch)
+	return m
+}
+
+// restore does what `dcd restore` does, even if this machine's clock is before the backup's time, which it returns.
+func (m *machine) restore() time.Time {
+	t, ctx := m.t, m.t.Context()
+	identities, err := backup.ReadIdentities(m.scratch + "/key.txt")
+	must(t, err)
+	destination, err := store.Open(m.scratch+"/backup", os.Getenv)
+	must(t, err)
+	backups, err := backup.Open(ctx, destination, identities)
+	must(t, err)
+	b, err := backups.Backup(ctx, "")
+	must(t, err)
+	must(t, restore.Check(b, node.Version, b.Time))
+	dir, err := node.Setup{Dir: m.dir, Name: m.name, Listen: "127.0.0.1:0"}.BeginRestore()
+	must(t, err)
+	defer func() { must(t, dir.Close()) }()
+	_, err = restore.Run(ctx, b, dir, 1, new(atomic.Int64))
+	must(t, err)
+	_, err = dir.Finish(ctx)
+	must(t, err)
+	return b.Time
+}
