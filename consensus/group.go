@@ -64,6 +64,7 @@ type Group struct {
 	heard              atomic.Int64 // when a heartbeat last came that was answered in Raft's place, after the host began; a time.Duration, so that no step of the wall clock counts
 	tuned              tuning       // what Raft is set to; the host's watch only
 	light              uint64       // the last index at which the log was found to be within its bytes; the same
+	backoff            backoff
 	holds              holds
 	toldCommit         time.Time     // see gatherCommits; guarded by the lane's turn
 	committed          atomic.Uint64 // the highest commit index that a leader has told; see joining.go
@@ -157,8 +158,8 @@ func (g *Group) raftConfig(notify chan bool) *raft.Config {
 	t := g.host.cfg.Timing
 	c := raft.DefaultConfig()
 	c.LocalID = g.self()
-	c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election // there is no leader yet
-	c.LeaderLeaseTimeout, c.CommitTimeout = t.Lease, t.Commit
+	c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election             // there is no leader yet
+	c.LeaderLeaseTimeout, c.CommitTimeout = min(t.Lease, t.Election), t.Commit // tune sets the whole lease
 	if g.cfg.CommitEvery > 0 {
 		c.CommitTimeout = min(t.Commit, g.cfg.CommitEvery)
 	}

@@ -54,10 +54,10 @@ type HostConfig struct {
 
 // Timing holds the clocks of Raft; zero fields take the defaults.
 type Timing struct {
-	// A leader sends heartbeats every Heartbeat/10 to Heartbeat/5 (and a little later, see Pulse of transport.Config); default 3 s. A follower
-	// that has heard nothing for Election (default half of Heartbeat) stands for election; see urgency.go.
+	// A leader sends heartbeats every quarter of Heartbeat; default 3 s. A follower stands for election when one is
+	// overdue by Election (default half of Heartbeat); see urgency.go.
 	Heartbeat, Election time.Duration
-	Lease               time.Duration // a leader without a majority for so long steps down; default Election, which it must not exceed
+	Lease               time.Duration // a leader without a majority for so long steps down; default Election and a quarter of Heartbeat
 	Commit              time.Duration // an idle leader tells the commit index so often; default 3 s
 	Rest                time.Duration // a follower that a commit did not need gets its next entries so much later, together, and any follower applies them so; default 10 ms
 	// Snapshots are looked at every SnapshotEvery (default 30 s) and taken after SnapshotEntries (default 8192); TrailingEntries
@@ -81,7 +81,7 @@ func (t Timing) withDefaults() Timing {
 	}
 	set(&t.Heartbeat, 3*time.Second)
 	set(&t.Election, t.Heartbeat/2)
-	set(&t.Lease, t.Election)
+	set(&t.Lease, t.pulse()+t.Election)
 	set(&t.Commit, 3*time.Second)
 	set(&t.Rest, 10*time.Millisecond)
 	set(&t.SnapshotEvery, 30*time.Second)
@@ -101,11 +101,16 @@ func (t Timing) withDefaults() Timing {
 	return t
 }
 
+// pulse is the time between two heartbeats, and gather how long one may wait for those of other groups.
+func (t Timing) pulse() time.Duration  { return t.Heartbeat / 4 }
+func (t Timing) gather() time.Duration { return t.Heartbeat / 20 }
+
 // Host is all groups of a node over one transport.
 type Host struct {
 	cfg       HostConfig
 	transport *transport.Transport
 	began     time.Time
+	resumed   time.Time     // when the watch last found that this process had been stopped; the watch only
 	closing   chan struct{} // closed by Close
 	watching  sync.WaitGroup
 
@@ -138,7 +143,7 @@ func NewHost(cfg HostConfig) *Host {
 	return &Host{
 		sending: throttle{rate: float64(cfg.SnapshotRate)}, receiving: throttle{rate: float64(cfg.SnapshotRate)}, cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
 		transport: transport.New(transport.Config{
-			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.Heartbeat / 20, Pulse: cfg.Timing.Heartbeat / 4,
+			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.gather(), Pulse: cfg.Timing.pulse(),
 			Rest: cfg.Timing.Rest, Canvass: cfg.Timing.Election / 2,
 		}),
 	}

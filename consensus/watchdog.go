@@ -22,18 +22,17 @@ func (h *Host) watch() {
 		case <-h.closing:
 			return
 		}
-		// A tick that comes late says that this process was stopped, and its writes with it: they get until the next one, and so do
-		// leaders whose heartbeats nobody was there to hear.
+		// A tick that comes late says that this process was stopped, and its writes with it: they get until the next one.
 		late := time.Since(last) > min(t.StallSilent, t.Election/2)
 		if last = time.Now(); late {
-			continue
+			h.resumed = last
 		}
 		groups = h.groupsInto(groups[:0])
 		since := int64(last.Sub(h.began))
 		for _, g := range groups {
 			// All are looked at in every fourth tick, some in each. A host of a thousand idle groups spends a tenth of its time here otherwise.
 			turn := (uint64(g.cfg.ID)+n)%thoroughEvery == 0
-			if turn || g.busy() {
+			if !late && (turn || g.busy()) {
 				g.lookForStall()
 			}
 			if turn || !g.steady(since) {
@@ -60,7 +59,7 @@ func (g *Group) lookForStall() {
 		}
 		return
 	}
-	if now := stall > t.StallSilent; g.silent.Swap(now) != now {
+	if now := stall > g.backoff.scale(t.StallSilent); g.silent.Swap(now) != now {
 		g.lane.Silence(now)
 		if now {
 			g.log.Warn("the disk is stalled: this replica stops leading", "took", stall)

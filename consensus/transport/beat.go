@@ -29,19 +29,24 @@ type beats struct {
 
 	life atomic.Uint64 // of the peer's process, as it last said; zero if it never did
 
-	mu   sync.Mutex
-	next *beatBatch // is gathering; nil if none
+	mu      sync.Mutex
+	next    *beatBatch // is gathering; nil if none
+	probing bool       // see Lane.Refuses
+	refused time.Time  // when the last probe began that failed at once
 }
 
 // A beatBatch is one message. done is closed when replies and err stand.
 type beatBatch struct {
-	req     BeatRequest
-	waiting int // callers that still want an answer
-	ctx     context.Context
-	cancel  context.CancelFunc
-	done    chan struct{}
-	reply   *BeatReply
-	err     error
+	req       BeatRequest
+	waiting   int       // callers that still want an answer
+	leaves    time.Time // when gathered fires; from then on, when the message was sent
+	gathered  *time.Timer
+	doublings int // the most that a group has backed off
+	ctx       context.Context
+	cancel    context.CancelFunc
+	done      chan struct{}
+	reply     *BeatReply
+	err       error
 }
 
 func (t *Transport) beats(n dc.NodeID) *beats {
@@ -55,42 +60,57 @@ func (t *Transport) beats(n dc.NodeID) *beats {
 	return b
 }
 
-// send joins the next message and waits for its own slot's answer.
-func (b *beats) send(ctx context.Context, r *AppendRequest) (*AppendReply, error) {
+// lateGathers is how much shorter than Config.Gather a heartbeat waits that is overdue.
+const lateGathers = 10
+
+// send joins the next message and waits for its own slot's answer. The message leaves by due, unless that is zero. So
+// a leader that was paused is heard at once, and not only at the next beat.
+func (b *beats) send(
+	ctx context.Context, r *AppendRequest, due time.Time, doublings int,
+) (_ *AppendReply, sent time.Time, _ error) {
 	b.mu.Lock()
 	if err := ctx.Err(); err != nil {
 		b.mu.Unlock()
-		return nil, err
+		return nil, sent, err
 	}
-	batch := b.next
+	batch, now := b.next, time.Now()
 	if batch == nil {
-		batch = &beatBatch{req: BeatRequest{From: uint64(b.t.cfg.Node)}, done: make(chan struct{})}
-		batch.ctx, batch.cancel = context.WithTimeout(context.Background(), b.t.cfg.Pulse+b.t.cfg.Gather+heartbeatTimeout)
+		wait := b.t.untilBeat()
+		batch = &beatBatch{
+			req: BeatRequest{From: uint64(b.t.cfg.Node)}, done: make(chan struct{}),
+			leaves: now.Add(wait), gathered: time.NewTimer(wait),
+		}
+		batch.ctx, batch.cancel = context.WithCancel(context.Background())
 		b.next = batch
 		b.t.sending.Go(func() { b.run(batch) })
+	}
+	if wait := max(due.Sub(now), b.t.cfg.Gather<<doublings/lateGathers); !due.IsZero() && now.Add(wait).Before(batch.leaves) {
+		batch.leaves = now.Add(wait)
+		batch.gathered.Reset(wait)
 	}
 	slot := len(batch.req.Groups)
 	batch.req.Groups = append(batch.req.Groups, r.Group)
 	batch.req.Terms = append(batch.req.Terms, r.Term)
 	batch.req.Incarnations = append(batch.req.Incarnations, r.Incarnation)
 	batch.waiting++
+	batch.doublings = max(batch.doublings, doublings)
 	b.mu.Unlock()
 	select {
 	case <-batch.done:
 	case <-ctx.Done():
 		b.leave(batch)
-		return nil, ctx.Err()
+		return nil, sent, ctx.Err()
 	}
 	if batch.err != nil {
-		return nil, batch.err
+		return nil, sent, batch.err
 	}
 	if slot < len(batch.reply.Slots) && batch.reply.Slots[slot].Superseded {
-		return nil, errSuperseded
+		return nil, sent, errSuperseded
 	}
 	if slot >= len(batch.reply.Slots) || !batch.reply.Slots[slot].Answered || batch.reply.Slots[slot].Reply == nil {
-		return nil, dc.Errorf(dc.Unavailable, "heartbeat", dc.GroupID(r.Group).String(), "node %s has no replica that answers", b.peer)
+		return nil, sent, dc.Errorf(dc.Unavailable, "heartbeat", dc.GroupID(r.Group).String(), "node %s has no replica that answers", b.peer)
 	}
-	return batch.reply.Slots[slot].Reply, nil
+	return batch.reply.Slots[slot].Reply, batch.leaves, nil
 }
 
 // leave gives a message up when nobody wants its answer any more.
@@ -109,23 +129,25 @@ func (b *beats) leave(batch *beatBatch) {
 func (b *beats) run(batch *beatBatch) {
 	defer batch.cancel()
 	defer close(batch.done)
-	gathered := time.NewTimer(b.t.untilBeat())
-	defer gathered.Stop()
+	defer batch.gathered.Stop()
 	select {
-	case <-gathered.C:
+	case <-batch.gathered.C:
 	case <-batch.ctx.Done():
 	}
 	b.mu.Lock()
 	if b.next == batch {
 		b.next = nil
 	}
+	batch.leaves = time.Now()
 	b.mu.Unlock()
 	if batch.err = batch.ctx.Err(); batch.err != nil {
 		return
 	}
+	ctx, cancel := context.WithTimeout(batch.ctx, (b.t.cfg.Pulse/2+heartbeatTimeout)<<batch.doublings)
+	defer cancel()
 	c, err := b.t.client(b.peer)
 	if err == nil {
-		batch.reply, err = c.Beat(batch.ctx, &batch.req)
+		batch.reply, err = c.Beat(ctx, &batch.req)
 	}
 	if err == nil {
 		b.life.Store(batch.reply.Life)

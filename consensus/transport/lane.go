@@ -16,22 +16,24 @@ import (
 
 // A Lane is one group's raft.Transport over the node's connections.
 type Lane struct {
-	t        *Transport
-	group    dc.GroupID
-	replica  Replica
-	member   Member // replica, if it is one
-	consumer chan raft.RPC
-	turn     chan struct{} // full while a message that may change the log is with Raft
-	silent   atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
-	yielded  atomic.Uint64 // pre-votes that this replica has granted
-	ctx      context.Context
-	cancel   context.CancelFunc
-	closing  sync.Once
+	t         *Transport
+	group     dc.GroupID
+	replica   Replica
+	member    Member // replica, if it is one
+	consumer  chan raft.RPC
+	turn      chan struct{} // full while a message that may change the log is with Raft
+	silent    atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
+	yielded   atomic.Uint64 // pre-votes that this replica has granted
+	doublings atomic.Int32  // see SetBackoff
+	ctx       context.Context
+	cancel    context.CancelFunc
+	closing   sync.Once
 
-	mu      sync.Mutex     // of waiting against Close, and of peers and matched
-	waiting sync.WaitGroup // turns whose callers gave up
-	peers   map[dc.NodeID]*peer
-	matched map[dc.NodeID]match
+	mu       sync.Mutex     // of waiting against Close, and of the maps
+	waiting  sync.WaitGroup // turns whose callers gave up
+	peers    map[dc.NodeID]*peer
+	matched  map[dc.NodeID]match
+	electing map[dc.NodeID]time.Time // see sawElecting
 }
 
 var (
@@ -257,12 +259,12 @@ func (l *Lane) append(target raft.ServerAddress, r *AppendRequest) (reply *Appen
 
 // beat sends a heartbeat together with those of other groups.
 func (l *Lane) beat(n dc.NodeID, r *AppendRequest) (*AppendReply, error) {
-	reply, err := l.t.beats(n).send(l.ctx, r)
+	reply, sent, err := l.t.beats(n).send(l.ctx, r, l.nextBeat(n), int(l.doublings.Load()))
 	if errors.Is(err, errSuperseded) && l.member != nil {
 		l.member.Superseded(n)
 	}
 	if err == nil && reply.Success {
-		l.answered(n, r.Term)
+		l.answered(n, r.Term, sent)
 	} else {
 		l.forget(n)
 	}
@@ -282,7 +284,7 @@ func upTo(entries []*raft.Log, limit int) []*raft.Log {
 
 // RequestVote asks for a vote.
 func (l *Lane) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return l.call(target, voteTimeout, func(ctx context.Context, c RaftClient) error {
+	return l.call(target, l.backedOff(voteTimeout), func(ctx context.Context, c RaftClient) error {
 		reply, err := c.Vote(ctx, &VoteRequest{
 			From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Transfer: args.LeadershipTransfer,
 			Incarnation: recipient(id),

@@ -24,7 +24,7 @@ func TestRepeatedMessagesAreSaved(t *testing.T) {
 		}
 		saved := 0
 		for range 2 * repeatEvery {
-			l.answered(2, 3)
+			l.answered(2, 3, time.Now())
 			time.Sleep(time.Second)
 			if l.repeats(2, r(7), life) {
 				saved++
@@ -33,7 +33,7 @@ func TestRepeatedMessagesAreSaved(t *testing.T) {
 		if saved != 2*repeatEvery-2 {
 			t.Errorf("%d of %d messages were saved", saved, 2*repeatEvery)
 		}
-		l.answered(2, 3)
+		l.answered(2, 3, time.Now())
 		other := r(7)
 		other.Term = 4
 		withEntry := r(7)
@@ -56,9 +56,9 @@ func TestRepeatedMessagesAreSaved(t *testing.T) {
 		if l.repeats(2, r(7), life) {
 			t.Error("it answers no heartbeats any more")
 		}
-		l.answered(2, 3)
+		l.answered(2, 3, time.Now())
 		l.forget(2)
-		l.answered(2, 3)
+		l.answered(2, 3, time.Now())
 		if l.repeats(2, r(7), life) {
 			t.Error("it has failed since")
 		}

@@ -19,10 +19,10 @@ func (l *Lane) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args 
 	}
 	r := &VoteRequest{From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Pre: true}
 	r.Incarnation = recipient(id)
-	yielded := l.yielded.Load()
+	yielded, began := l.yielded.Load(), time.Now()
 	for again := 0; ; again++ {
 		var reply *VoteReply
-		err := l.call(target, voteTimeout, func(ctx context.Context, c RaftClient) (err error) {
+		err := l.call(target, l.backedOff(voteTimeout), func(ctx context.Context, c RaftClient) (err error) {
 			reply, err = c.Vote(ctx, r)
 			return err
 		})
@@ -31,7 +31,11 @@ func (l *Lane) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args 
 		}
 		*resp = raft.RequestPreVoteResponse{RPCHeader: headerOf(target), Term: reply.Term, Granted: reply.Granted}
 		hasLeader := !reply.Granted && reply.Term < r.Term // Raft answers with the term that was asked for when it has compared the logs
-		if !hasLeader || again == canvassTimes || l.t.cfg.Canvass <= 0 {
+		if n, _ := ParseServerID(id); !hasLeader {
+			l.sawElecting(n)
+		}
+		// A voter that is slow to answer is not asked as often.
+		if !hasLeader || again == canvassTimes || time.Since(began) >= 2*l.t.cfg.Canvass {
 			return nil
 		}
 		if !l.sleep(l.t.cfg.Canvass/canvassTimes) || l.yielded.Load() != yielded { // beside one that this replica would vote for, it could only split the votes

@@ -15,6 +15,7 @@ type peer struct {
 	saved int       // messages that were not sent
 	beat  time.Time // when it last answered a heartbeat
 	term  uint64    // of that heartbeat
+	sent  time.Time // when that heartbeat was sent
 }
 
 // said is a message without entries that the peer has acknowledged.
@@ -43,11 +44,21 @@ func (l *Lane) acknowledged(n dc.NodeID, r *AppendRequest, life uint64) {
 }
 
 // answered notes that n has just answered a heartbeat.
-func (l *Lane) answered(n dc.NodeID, term uint64) {
+func (l *Lane) answered(n dc.NodeID, term uint64, sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.peerLocked(n)
-	p.beat, p.term = time.Now(), term
+	p.beat, p.term, p.sent = time.Now(), term, sent
+}
+
+// nextBeat is when n expects the next heartbeat; zero if it has not answered the last one.
+func (l *Lane) nextBeat(n dc.NodeID) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.peers[n]; p != nil && !p.sent.IsZero() && l.t.cfg.Pulse > 0 {
+		return p.sent.Add(l.t.cfg.Pulse)
+	}
+	return time.Time{}
 }
 
 // forget takes nothing for acknowledged any more.

@@ -85,6 +85,7 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 	if cmd == nil {
 		return &VoteReply{Term: l.replica.CurrentTerm()}, nil
 	}
+	l.sawElecting(dc.NodeID(r.From))
 	resp, err := l.deliver(ctx, cmd, nil)
 	if err != nil {
 		return nil, err

@@ -218,7 +218,7 @@ func (w *world) depose() (end func()) {
 		mend := w.cut(n, false, true)
 		w.stand(n%dc.NodeID(w.size)+1, n)
 		time.Sleep(200 * time.Millisecond) // for an election and a write; the lease is not over then
-		w.rest(timing.Lease / 3)
+		w.rest(500 * time.Millisecond)
 		release()
 		return mend
 	}

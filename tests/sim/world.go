@@ -73,7 +73,7 @@ type process struct {
 }
 
 // timing is what nodes really use, but for snapshots, which come more often here.
-var timing = consensus.Timing{Lease: 1500 * time.Millisecond, SnapshotEvery: 2 * time.Second, SnapshotEntries: 40, TrailingEntries: 20, HoldLinger: time.Second}
+var timing = consensus.Timing{SnapshotEvery: 2 * time.Second, SnapshotEntries: 40, TrailingEntries: 20, HoldLinger: time.Second}
 
 func (w *world) nodes() []dc.NodeID {
 	var all []dc.NodeID
