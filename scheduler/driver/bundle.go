@@ -125,9 +125,9 @@ func (p *Process) mounts() []specs.Mount {
 		{Destination: "/sys", Type: "sysfs", Source: "sysfs", Options: []string{"ro", "nosuid", "nodev", "noexec"}},
 		{Destination: "/dev", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "mode=755", "size=1m"}},
 	}
-	if p.CgroupView != nil && p.RootID == 0 { // with a user namespace it gets all of the sandbox's /sys
-		mounts = append(mounts,
-			specs.Mount{Destination: shim.CgroupPath, Type: "bind", Source: shim.CgroupPath, Options: []string{"rbind"}})
+	// With a user namespace /sys is the sandbox's. runc then brings the cgroups along, but crun (only on v2) does not.
+	if p.CgroupView != nil && (p.RootID == 0 || len(p.Group.V1) == 0) {
+		mounts = append(mounts, p.bind("rbind", shim.CgroupPath))
 	}
 	shared := []string{"/dev/pts", "/dev/shm", shim.SyslogPath, "/tmp", shim.WorkPath, shim.TreePath}
 	if p.HasSecrets {
@@ -146,10 +146,26 @@ func (p *Process) mounts() []specs.Mount {
 			shared = append(shared, path)
 		}
 	}
-	for _, path := range shared { // as the sandbox has them, read-only or not
-		mounts = append(mounts, specs.Mount{Destination: path, Type: "bind", Source: path, Options: []string{"bind"}})
+	for _, path := range shared {
+		mounts = append(mounts, p.bind("bind", path))
 	}
 	return mounts
+}
+
+// bind gives the container a path as the sandbox has it. crun clears the flags of a mount that the options do not
+// repeat, unless a user namespace has locked them.
+func (p *Process) bind(kind, path string) specs.Mount {
+	m := specs.Mount{Destination: path, Type: "bind", Source: path, Options: []string{kind}}
+	if p.RootID != 0 {
+		return m
+	}
+	switch path {
+	case shim.CgroupPath, shim.SyslogPath, shim.SecretsPath, shim.ProgramPath, shim.ResolverPath, "/etc/hosts":
+		m.Options = append(m.Options, "ro", "nosuid", "nodev")
+	case shim.TreePath, "/dev/shm":
+		m.Options = append(m.Options, "nosuid", "nodev")
+	}
+	return m
 }
 
 func seccomp() *specs.LinuxSeccomp {
