@@ -83,7 +83,8 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 			}
 			if readStatus(dir+"/status", &s) == nil && s.OOM > 0 {
 				env.showLine("")
-				fmt.Fprintf(env.Stderr, "dcctl: %sprocesses were killed at the memory limit; see %s/events\n", warningPrefix, dir)
+				fmt.Fprintf(env.Stderr, "dcctl: %sprocesses were killed at the memory limit; see %s/events\n",
+					warningPrefix, dir)
 			}
 			return say(string(end.text)+whyOf(dir), strings.HasPrefix(string(end.text), "succeeded"))
 		case <-ctx.Done():

@@ -65,7 +65,9 @@ func TestTheViewOfCgroupsOnOtherMachines(t *testing.T) {
 		"v2":   {group{V2: "/u/t"}, map[string]string{".": "/u/t"}},
 		"hybrid": {
 			group{V2: "/u/t", V1: map[string]string{"cpu": "/c/t", "memory": "/m/t", "pids": "/p/t"}},
-			map[string]string{"cpu,cpuacct": "/c/t", "cpuset": "/s", "memory": "/m/t", "pids": "/p/t", "unified": "/u/t"},
+			map[string]string{
+				"cpu,cpuacct": "/c/t", "cpuset": "/s", "memory": "/m/t", "pids": "/p/t", "unified": "/u/t",
+			},
 		},
 		"v1, where only memory can be limited": {
 			group{V1: map[string]string{"memory": "/m/t"}}, map[string]string{"cpuset": "/s", "memory": "/m/t"},

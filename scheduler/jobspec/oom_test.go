@@ -23,7 +23,8 @@ func TestOOMInASpec(t *testing.T) {
 		if got := sub.Spec.FailsOnOOM(); got != want.fails {
 			t.Errorf("%q fails on an OOM kill: %v", text, got)
 		}
-		if err := sub.CheckFormat013(shut); errors.Is(err, dc.Unsupported) != want.gated || sub.CheckFormat013(nil) != nil {
+		err := sub.CheckFormat013(shut)
+		if errors.Is(err, dc.Unsupported) != want.gated || sub.CheckFormat013(nil) != nil {
 			t.Errorf("%q during an upgrade: %v", text, err)
 		}
 	}

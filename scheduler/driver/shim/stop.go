@@ -15,10 +15,10 @@ func (s *shim) stop(cause Cause, reason string) {
 	case s.pid == 0:
 		s.kill(cause, reason)
 	case s.grace == nil:
-		targets := s.stopTargets()
+		targets, stop := s.stopTargets(), cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM)
 		// A stopped process handles the signal only when it continues. It must continue before its parent ends, or the
 		// kernel sends SIGHUP to its orphaned process group.
-		for _, signal := range []unix.Signal{unix.SIGCONT, cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM), unix.SIGCONT} {
+		for _, signal := range []unix.Signal{unix.SIGCONT, stop, unix.SIGCONT} {
 			for _, target := range targets {
 				_ = unix.Kill(target, signal) // its processes may have ended
 			}
