@@ -9,19 +9,21 @@ import (
 	"syscall"
 )
 
-// backUpAndRestore makes a backup under load, and finds in a restored node what was acknowledged before it.
-func (l *load) backUpAndRestore() {
+// backUpAndRestore makes a backup under load with the dcctl of a version, and finds in a node that today's code has
+// restored what was acknowledged before it.
+func (l *load) backUpAndRestore(version string) {
 	l.t.Helper()
 	var writes []write
 	for _, m := range l.nodes {
 		writes = append(writes, l.acknowledged(m)...)
 	}
-	l.output(newVersion, "backup", "create", l.root+"/backup")
+	backup := l.root + "/backup-" + version
+	l.output(version, "backup", "create", backup)
 
-	m := &machine{name: "restored", home: l.root + "/restored", address: freeAddress(l.t)}
+	m := &machine{name: "restored", home: l.root + "/restored-" + version, address: freeAddress(l.t)}
 	must(l.t, os.MkdirAll(m.mount(), 0o755))
 	l.install(newVersion, m)
-	run(l.t, "", m.home+"/dcd", "restore", "--from", l.root+"/backup",
+	run(l.t, "", m.home+"/dcd", "restore", "--from", backup,
 		"--dir", m.dir(), "--name", m.name, "--listen", m.address, "--mount", m.mount())
 	l.start(m)
 	defer l.stop(syscall.SIGINT, m)

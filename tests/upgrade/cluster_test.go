@@ -16,11 +16,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"missingos/srv/node"
 )
 
 const (
-	releaseCommit          = "e29cfaa"
-	oldVersion, newVersion = "0.11.0", "0.12.0"
+	releaseCommit          = "4302b492"
+	oldVersion, newVersion = "0.12.0", "0.13.0"
 
 	stepTimeout = 3 * time.Minute
 )
@@ -50,10 +52,25 @@ func (m *machine) command(ctx context.Context) *exec.Cmd {
 func newCluster(t *testing.T) *cluster {
 	c := withoutNodes(t)
 	c.add("first", oldVersion, "init")
+	c.addTwo()
+	return c
+}
+
+// newUnfinalizedCluster starts a cluster of the last release that is like one which was upgraded to it and not finalized.
+func newUnfinalizedCluster(t *testing.T) *cluster {
+	c := withoutNodes(t)
+	m := c.newMachine("first", oldVersion)
+	_, err := node.InitUnfinalized(m.dir(), m.address, m.name, m.mount())
+	must(t, err)
+	c.startNew(m)
+	c.addTwo()
+	return c
+}
+
+func (c *cluster) addTwo() {
 	for _, name := range []string{"second", "third"} {
 		c.add(name, oldVersion, "join", "--token", strings.TrimSpace(c.output(oldVersion, "node", "token")))
 	}
-	return c
 }
 
 // withoutNodes builds the binaries of both versions.
@@ -71,15 +88,24 @@ func withoutNodes(t *testing.T) *cluster {
 
 // add makes a node with dcd init or dcd join of a version, and starts it.
 func (c *cluster) add(name, version string, args ...string) *machine {
+	m := c.newMachine(name, version)
+	args = append(args, "--dir", m.dir(), "--name", name, "--listen", m.address, "--mount", m.mount())
+	run(c.t, "", m.home+"/dcd", args...)
+	c.startNew(m)
+	return m
+}
+
+func (c *cluster) newMachine(name, version string) *machine {
 	m := &machine{name: name, home: filepath.Join(c.root, name), address: freeAddress(c.t)}
 	must(c.t, os.MkdirAll(m.mount(), 0o755))
 	c.install(version, m)
-	args = append(args, "--dir", m.dir(), "--name", name, "--listen", m.address, "--mount", m.mount())
-	run(c.t, "", m.home+"/dcd", args...)
+	return m
+}
+
+func (c *cluster) startNew(m *machine) {
 	c.nodes = append(c.nodes, m)
 	c.start(m)
 	c.awaitHealth()
-	return m
 }
 
 // releaseBinaries builds the last release, unless an earlier run has.

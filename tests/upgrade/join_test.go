@@ -24,19 +24,17 @@ func TestNodesOfBothVersionsJoinAndMove(t *testing.T) {
 
 	t.Log("today's code joins the release")
 	first := c.add("first", oldVersion, "init")
-	c.refused("too old for --uses", "node", "token", "--uses", "2")
-	second := c.add("second", newVersion, "join", "--token", token(newVersion, "--json"))
-	c.refused("dcctl upgrade finalize", "node", "token", "--uses", "2", "--dir", second.dir())
+	second := c.add("second", newVersion, "join", "--token", token(newVersion))
 
 	t.Log("the release joins today's code")
 	c.install(newVersion, first)
 	c.stop(syscall.SIGTERM, first)
 	c.start(first)
 	c.awaitHealth(newVersion, newVersion)
-	third := c.add("third", oldVersion, "join", "--token", token(oldVersion, "--json"))
+	third := c.add("third", oldVersion, "join", "--token", token(oldVersion))
 	c.awaitHealth(newVersion, newVersion, oldVersion)
 
-	t.Log("all move; the release passes no addresses on, so each node is told of those that started before it")
+	t.Log("all move, and each node is told of those that started before it")
 	c.stop(syscall.SIGTERM, c.nodes...)
 	var peers []string
 	for _, m := range []*machine{third, second, first} {
@@ -51,7 +49,7 @@ func TestNodesOfBothVersionsJoinAndMove(t *testing.T) {
 	t.Log("after finalize the release is refused, and the token is not spent")
 	c.install(newVersion, third)
 	c.stop(syscall.SIGTERM, third)
-	t.Setenv("DCD_LISTEN", third.address) // the release has not saved it
+	t.Setenv("DCD_LISTEN", third.address)
 	c.start(third)
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.output(newVersion, "upgrade", "finalize")

@@ -44,9 +44,16 @@ echo '{"do":[{"get":"n"}]}' >&5
 { echo writeback on > data/p/.dc/ctl && echo accepted; } 2>&1 | sed 's/.*: //'
 rm -r {kv,lock,data}/p`
 
+const refused, accepted = "Operation not supported\n", "accepted\n"
+
 func TestCachesAndPipelinesInAMixedCluster(t *testing.T) {
-	const refused, accepted = "Operation not supported\n", "accepted\n"
-	c := newCluster(t)
+	t.Run("the release was finalized", func(t *testing.T) { checkMixed(newCluster(t), accepted) })
+	t.Run("the release was not finalized", func(t *testing.T) { checkMixed(newUnfinalizedCluster(t), refused) })
+}
+
+// checkMixed upgrades c. Until that is finalized, the features of the release must give the answer meanwhile.
+func checkMixed(c *cluster, meanwhile string) {
+	t := c.t
 	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	restart := func(version string, m *machine) {
 		c.install(version, m)
@@ -65,12 +72,15 @@ func TestCachesAndPipelinesInAMixedCluster(t *testing.T) {
 		}
 	}
 	restart(newVersion, first)
-	check("a node of today's code, which has just handed its groups to the release", refused)
+	check("a node of today's code, which has just handed its groups to the release", meanwhile)
 	restart(newVersion, second)
 	restart(oldVersion, third)
-	check("a node of the release, which has just handed its groups to today's code", refused)
+	check("a node of the release, which has just handed its groups to today's code", meanwhile)
 	restart(newVersion, third)
+	restart(oldVersion, first) // although all ran today's code
+	restart(newVersion, first)
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.output(newVersion, "upgrade", "finalize")
 	check("finalized", accepted)
+	c.checkOldIsRefused(third)
 }

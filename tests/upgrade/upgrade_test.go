@@ -18,35 +18,36 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	first, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	l := startLoad(c)
 	l.goesOn()
-	c.refused("first runs 0.11.0, second runs 0.11.0, third runs 0.11.0", "upgrade", "finalize")
-	c.refused("the daemon is older than 0.12", "backup", "create", c.root+"/refused")
+	c.refused("first runs 0.12.0, second runs 0.12.0, third runs 0.12.0", "upgrade", "finalize")
+	l.backUpAndRestore(oldVersion)
 
 	t.Log("forward, node by node")
-	c.upgradeAll(func(next *machine) {
+	c.install(newVersion, c.nodes...)
+	for _, m := range c.nodes {
+		c.refused(m.name+" runs 0.12.0", "upgrade", "finalize")
+		c.output(newVersion, "node", "restart", m.name)
 		l.goesOn()
-		c.refused(next.name+" runs 0.11.0", "upgrade", "finalize")
-	})
-	l.goesOn()
+	}
+	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.checkNotFinalized()
-	l.backUpAndRestore()
+	l.backUpAndRestore(newVersion)
 
 	t.Log("back on one node, and forward again")
 	c.install(oldVersion, second)
 	c.output(newVersion, "node", "restart", second.name)
 	c.awaitHealth(newVersion, oldVersion, newVersion)
 	l.goesOn()
-	c.refused("second runs 0.11.0", "upgrade", "finalize")
-	c.checkCertificatesWait(second)
-	c.refused("node second runs a version before 0.12", "backup", "create", c.root+"/refused")
-	c.refused("cannot be asked to restart", "node", "restart", second.name)
+	c.refused("second runs 0.12.0", "upgrade", "finalize")
+	c.checkOldDcctlDoesNotFinalize(second)
+	c.checkRotation()
 	c.install(newVersion, second)
 	c.stop(syscall.SIGTERM, second)
-	c.refused("second runs 0.11.0", "upgrade", "finalize")
+	c.refused("second runs 0.12.0", "upgrade", "finalize")
 	c.start(second)
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	l.goesOn()
 
-	t.Log("a refused finalize, then back on all nodes at once: a leader of 0.11 finds only records of today's code")
+	t.Log("a refused finalize, then back on all nodes at once: a leader of the release finds only records of today's code")
 	c.stop(syscall.SIGKILL, third)
 	c.refused("third does not answer", "upgrade", "finalize")
 	l.checkTaskWasLeftRunning()
@@ -62,14 +63,15 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	l.verify()
 
 	t.Log("forward again, and finalize")
-	c.upgradeAll(func(*machine) {})
+	c.install(newVersion, c.nodes...)
+	c.output(oldVersion, "node", "restart", "--rolling")
+	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.checkNotFinalized()
 	c.output(newVersion, "upgrade", "finalize")
-	c.checkRotation()
-	must(t, os.Mkdir(first.mount()+"/auth/users/ada", 0o755))
+	c.checkFormat(`{"format_version":"0.13.0","finalized":true,`)
 	run(t, first.mount(), "sh", "-c", membersJob)
 	for _, m := range c.nodes {
-		must(t, os.Chmod(m.mount()+"/kv/load", 0o750))
+		must(t, os.WriteFile(m.mount()+"/jobs/new", []byte(newSpec), 0o644))
 	}
 	l.goesOn()
 	c.checkOldIsRefused(third)
@@ -93,30 +95,14 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	}
 }
 
+// newSpec has a key that the release does not know.
+const newSpec = "command: [date]\noom: fail\n"
+
 // membersJob runs a task on each node by its role, also on those that registered with a leader of the release.
 const membersJob = `for node in first second third; do
 	echo "{name: role-$node, command: 'true', constraints: [role == member, node == $node]}" > jobs/new &&
 		timeout 60 cat jobs/role-$node/wait | grep succeeded || exit
 done`
-
-// upgradeAll installs today's code everywhere, and restarts each daemon of the release when dcctl asks for it.
-func (c *cluster) upgradeAll(before func(*machine)) {
-	c.t.Helper()
-	c.install(newVersion, c.nodes...)
-	finished := c.rollingRestart(func(line string, _ func()) {
-		for _, m := range c.nodes {
-			if strings.Contains(line, m.name+" runs 0.11.0, which cannot be asked") {
-				before(m)
-				c.stop(syscall.SIGTERM, m)
-				c.start(m)
-			}
-		}
-	})
-	if !finished {
-		c.t.Fatal("the rolling restart has failed")
-	}
-	c.awaitHealth(newVersion, newVersion, newVersion)
-}
 
 // rollingRestart passes each line of the command's progress to an operator, and tells whether it has succeeded.
 func (c *cluster) rollingRestart(operator func(line string, interrupt func())) bool {
@@ -133,35 +119,53 @@ func (c *cluster) rollingRestart(operator func(line string, interrupt func())) b
 	return cmd.Wait() == nil
 }
 
+// checkNotFinalized also uses features of the release, which must stay on.
 func (c *cluster) checkNotFinalized() {
 	c.t.Helper()
-	const next = "dcctl upgrade finalize"
 	for _, m := range c.nodes {
-		err := os.Chmod(m.mount()+"/kv/load", 0o750)
+		must(c.t, os.Chmod(m.mount()+"/kv/load", 0o750))
+		must(c.t, os.Mkdir(m.mount()+"/auth/users/ada", 0o755))
+		must(c.t, os.Remove(m.mount()+"/auth/users/ada"))
+		err := os.WriteFile(m.mount()+"/jobs/new", []byte(newSpec), 0o644)
 		why, _ := os.ReadFile(m.mount() + "/.dc/errors")
-		if !errors.Is(err, syscall.EOPNOTSUPP) || !strings.Contains(string(why), next) {
+		if !errors.Is(err, syscall.EOPNOTSUPP) || !strings.Contains(string(why), "dcctl upgrade finalize") {
 			c.t.Fatalf("a new feature on %s: got %v and the errors\n%s", m.name, err, why)
 		}
-		if err := os.Mkdir(m.mount()+"/auth/users/ada", 0o755); !errors.Is(err, syscall.EOPNOTSUPP) {
-			c.t.Fatalf("a user on %s: got %v", m.name, err)
-		}
-		run(c.t, m.mount(), "ls", "-l", ".", "auth", "svc")
 	}
-	c.refused(next, "node", "token", "--role", "worker")
-	if out := c.output(newVersion, "status"); !strings.Contains(out, next) {
+	if out := c.output(newVersion, "status"); !strings.Contains(out, "dcctl upgrade finalize") {
 		c.t.Fatalf("the status does not name the next step:\n%s", out)
 	}
-	const want = `{"format_version":"0.11.0","finalized":false,`
-	if out := c.output(newVersion, "upgrade", "status", "--json"); !strings.HasPrefix(out, want) {
-		c.t.Fatalf("got %s, want %s", out, want)
+	c.checkFormat(`{"format_version":"0.12.0","finalized":false,`)
+}
+
+func (c *cluster) checkFormat(want string) {
+	c.t.Helper()
+	for _, m := range c.nodes {
+		if out := c.output(newVersion, "upgrade", "status", "--json", "--dir", m.dir()); !strings.HasPrefix(out, want) {
+			c.t.Fatalf("%s: got %s, want %s", m.name, out, want)
+		}
 	}
+}
+
+// checkOldDcctlDoesNotFinalize asks without today's dcctl, which looks at the versions itself. Only old runs the release.
+func (c *cluster) checkOldDcctlDoesNotFinalize(old *machine) {
+	c.t.Helper()
+	for _, leader := range []*machine{old, c.nodes[0]} {
+		c.output(newVersion, "group", "move", "meta", "--leader", leader.name)
+		out, err := c.dcctl(c.t.Context(), oldVersion, "upgrade", "finalize").CombinedOutput()
+		if err == nil || !strings.Contains(string(out), old.name+" runs 0.12.0") {
+			c.t.Fatalf("with the leader %s: got %v, %s; want a refusal", leader.name, err, out)
+		}
+	}
+	c.output(newVersion, "group", "move", "meta", "--auto")
+	c.checkFormat(`{"format_version":"0.12.0","finalized":false,`)
 }
 
 // checkOldIsRefused tries the release on a finalized node.
 func (c *cluster) checkOldIsRefused(m *machine) {
 	c.t.Helper()
 	c.install(oldVersion, m)
-	c.refused("the installed dcd is version 0.11.0", "node", "restart", m.name)
+	c.refused("the installed dcd is version 0.12.0", "node", "restart", m.name)
 	c.stop(syscall.SIGTERM, m)
 	c.refused("third is down|third does not answer", "node", "restart", "--rolling", "--timeout", "1s")
 	content := func() string {
@@ -172,7 +176,7 @@ func (c *cluster) checkOldIsRefused(m *machine) {
 	defer cancel()
 	old := m.command(ctx)
 	if out, err := old.CombinedOutput(); err == nil ||
-		!strings.Contains(string(out), "is of a later version: run that") {
+		!strings.Contains(string(out), "writes the formats of 0.13.0: install that version") {
 		c.t.Fatalf("the release on a finalized node: %v\n%s", err, out)
 	}
 	if after := content(); after != before {
