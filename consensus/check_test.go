@@ -184,11 +184,16 @@ func TestAReplicaThatIsWrongDoesNotLead(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, func() bool { now, _ := c.leader(); return now != id })
+	_, m := c.leader()
+	if m.group.TransferTo(t.Context(), id) == nil {
+		t.Error("it was handed the leadership")
+	}
 	eventually(t, func() bool {
-		_, m := c.leader()
-		return m.group.TransferTo(t.Context(), id) == nil
+		if wrong.group.raft.State() == raft.Follower {
+			c.stand(id)
+		}
+		return wrong.group.raft.State() == raft.Leader
 	})
-	eventually(t, func() bool { return wrong.group.raft.State() == raft.Leader })
 	c.propose("y")
 	if wrong.group.Rebuilding() == "" || wrong.group.IsLeader() {
 		t.Error("it leads, or was rebuilt from nobody")

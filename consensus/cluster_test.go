@@ -161,6 +161,7 @@ type member struct {
 	served  chan struct{}
 	conns   map[dc.NodeID]*grpc.ClientConn
 	addr    string
+	disk    atomic.Pointer[transport.Space] // nil while it is healthy
 }
 
 const testGroup dc.GroupID = 9
@@ -219,7 +220,7 @@ func (c *cluster) start(id dc.NodeID, machine *journal, bootstrap []dc.NodeID) *
 		c.t.Fatal(err)
 	}
 	m := &member{machine: machine, server: grpc.NewServer(), served: make(chan struct{}), conns: map[dc.NodeID]*grpc.ClientConn{}, addr: lis.Addr().String()}
-	m.host = NewHost(HostConfig{Node: id, Timing: c.time, LogDir: filepath.Join(c.dir, id.String(), "log"), OpenLog: c.log, Fatal: func(err error) { c.t.Errorf("node %s: fatal: %v", id, err) }, Dial: func(n dc.NodeID) (grpc.ClientConnInterface, error) {
+	m.host = NewHost(HostConfig{Node: id, Timing: c.time, LogDir: filepath.Join(c.dir, id.String(), "log"), OpenLog: c.log, Space: m.space, Reserve: m.reserve, Fatal: func(err error) { c.t.Errorf("node %s: fatal: %v", id, err) }, Dial: func(n dc.NodeID) (grpc.ClientConnInterface, error) {
 		cc, err := c.dial(m, n)
 		c.mu.Lock()
 		wrap := c.wrap

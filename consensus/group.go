@@ -50,6 +50,10 @@ type Group struct {
 
 	handedOver atomic.Uint64 // see HandedOver
 
+	elected       atomic.Int64 // since when it is seen to lead without being ready, like heard; otherwise zero
+	startFailure  atomic.Pointer[startFailure]
+	steppingAside atomic.Bool
+
 	incarnation transport.Incarnation // set before the lane opens
 	superseded  chan dc.NodeID        // members whose node may have a new replica
 
@@ -250,13 +254,11 @@ func (g *Group) beginTerm() (end func()) {
 	ctx, cancel := context.WithCancel(g.ctx)
 	term := g.raft.CurrentTerm()
 	g.handedOver.Store(0)
+	g.lane.BeginTerm()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if g.wrong.Load() != nil {
-			pause(ctx, rebuildRetry) // or replicas that are all wrong would do nothing but elect
-			g.resign(ctx)
-		}
+		_ = g.stepAside(ctx, g.host.cfg.Timing.Election/3) // the host's watch tries again
 		if !g.ready(ctx, term) {
 			return
 		}

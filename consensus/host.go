@@ -31,9 +31,14 @@ type HostConfig struct {
 	// Fatal is told of failures after which the process must not go on (disk errors, undecodable entries). It must end the process;
 	// in tests it may return.
 	Fatal func(err error)
-	// Space, if set, returns dc.NoSpace when the disk has reached its reserve; proposals are then refused. It is asked for every batch, so it
-	// must be cheap.
+	// Space, if set, returns dc.NoSpace when nothing can be written. The replicas then take no proposal, entry or vote.
+	// It is asked for every message, so it must be cheap.
 	Space func() error
+	// Reserve, if set, returns dc.NoSpace when the disk has reached its reserve, and how much of that may be used. The
+	// replicas then lead, and take entries, only where too few others have space. It must be as cheap as Space.
+	Reserve func() (usableBytes uint64, err error)
+	// MakeRoom, if set, is called when a write of the log finds the disk full. Unless it fails, the write is repeated.
+	MakeRoom func() error
 	// Now is the wall clock that entries are stamped by (see [Group.Clock]); default time.Now. Simulations have wrong ones.
 	Now    func() time.Time
 	Log    *slog.Logger
@@ -137,6 +142,9 @@ func NewHost(cfg HostConfig) *Host {
 	if cfg.Space == nil {
 		cfg.Space = func() error { return nil }
 	}
+	if cfg.Reserve == nil {
+		cfg.Reserve = func() (uint64, error) { return 0, nil }
+	}
 	if cfg.SnapshotRate == 0 {
 		cfg.SnapshotRate = defaultSnapshotRate
 	}
@@ -144,7 +152,7 @@ func NewHost(cfg HostConfig) *Host {
 		sending: throttle{rate: float64(cfg.SnapshotRate)}, receiving: throttle{rate: float64(cfg.SnapshotRate)}, cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
 		transport: transport.New(transport.Config{
 			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.gather(), Pulse: cfg.Timing.pulse(),
-			Rest: cfg.Timing.Rest, Canvass: cfg.Timing.Election / 2,
+			Rest: cfg.Timing.Rest, Canvass: cfg.Timing.Election / 2, Space: cfg.space,
 		}),
 	}
 }
@@ -214,7 +222,9 @@ func (h *Host) log() (*logstore.Shared, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.wal, err = logstore.OpenShared(logstore.SharedConfig{FS: fs, Fatal: h.cfg.Fatal, Log: h.cfg.Log})
+	h.wal, err = logstore.OpenShared(logstore.SharedConfig{
+		FS: fs, Fatal: h.cfg.Fatal, MakeRoom: h.cfg.MakeRoom, Log: h.cfg.Log,
+	})
 	return h.wal, err
 }
 

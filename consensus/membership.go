@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -165,8 +166,13 @@ func (g *Group) change(ctx context.Context, f raft.IndexFuture) error {
 	}
 }
 
-// Transfer hands leadership to the voter that is furthest.
+// Transfer hands leadership to the voter that is furthest, or to the fittest if some are full.
 func (g *Group) Transfer(ctx context.Context) error {
+	if g.lane.AnyFull() {
+		if heir := g.findHeir(ctx, changeTimeout, func(*transport.ProgressReply) bool { return true }); heir != 0 {
+			return g.TransferTo(ctx, heir)
+		}
+	}
 	return g.transfer(ctx, g.raft.LeadershipTransfer)
 }
 
@@ -186,19 +192,27 @@ func (g *Group) transfer(ctx context.Context, begin func() raft.Future) error {
 const transferLag = 256
 
 // TransferTo hands leadership to node. A node that does not answer, has not heard of this leader or is far behind is refused at once,
-// since raft would stop writes for an election timeout to try it.
+// since raft would stop writes for an election timeout to try it. So is one that is unfit to lead.
 func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
 	p, err := g.progress(ctx, n)
 	if err != nil {
 		return dc.Wrap(err, "transfer", n.String())
 	}
+	if err := cmp.Or(g.checkLevel(n, p), g.checkFitness(n, p)); err != nil {
+		return err
+	}
+	id := transport.ServerID(n, transport.Incarnation(p.Incarnation))
+	return g.transfer(ctx, func() raft.Future { return g.raft.LeadershipTransferToServer(id, serverAddress(n)) })
+}
+
+// checkLevel refuses a successor that has not heard of this leader, or is far behind.
+func (g *Group) checkLevel(n dc.NodeID, p *transport.ProgressReply) error {
 	last := g.raft.LastIndex()
 	if p.Term != g.raft.CurrentTerm() || p.LastIndex+transferLag < last {
 		return dc.Errorf(dc.Unavailable, "transfer", n.String(), "its replica of %s is at entry %d of term %d, this leader's at %d of term %d",
 			g.cfg.ID, p.LastIndex, p.Term, last, g.raft.CurrentTerm())
 	}
-	id := transport.ServerID(n, transport.Incarnation(p.Incarnation))
-	return g.transfer(ctx, func() raft.Future { return g.raft.LeadershipTransferToServer(id, serverAddress(n)) })
+	return nil
 }
 
 const (

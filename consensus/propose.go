@@ -55,7 +55,7 @@ func newProposer(g *Group) *proposer {
 
 // Propose replicates one command and returns the state machine's answer. It blocks until the command is applied here or ctx ends.
 //
-// dc.NotLeader: the command is not in the log and will not be. dc.NoSpace: refused, the disk has reached its reserve. dc.TooLarge: over
+// dc.NotLeader: the command is not in the log and will not be. dc.NoSpace: refused, too few disks can store it. dc.TooLarge: over
 // dc.MaxCommandBytes. dc.Unavailable or dc.Interrupted: the outcome is unknown.
 func (g *Group) Propose(ctx context.Context, cmd []byte) (Result, error) {
 	return g.ProposeUntil(ctx, cmd, nil)
@@ -69,7 +69,7 @@ func (g *Group) ProposeUntil(ctx context.Context, cmd []byte, ended <-chan struc
 	if _, ok := g.leading(); !ok {
 		return Result{}, g.notLeader("propose")
 	}
-	if err := g.host.cfg.Space(); err != nil {
+	if err := g.mayPropose(); err != nil {
 		return Result{}, err
 	}
 	s := span.From(ctx).Start(span.Commit)

@@ -163,7 +163,7 @@ type pulled struct {
 }
 
 func (p *pulled) Read(b []byte) (int, error) {
-	if err := p.g.host.cfg.Space(); err != nil {
+	if err := p.g.mayPull(); err != nil {
 		return 0, err
 	}
 	return p.slowReader.Read(b)

@@ -6,15 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
@@ -35,7 +32,6 @@ type asideSetter interface {
 const (
 	rebuildRetry    = time.Second // after a failed attempt; doubled up to rebuildMaxRetry
 	rebuildMaxRetry = 30 * time.Second
-	handOverTries   = 10
 )
 
 // wrong is what is known of a replica whose content is wrong.
@@ -164,7 +160,7 @@ func (g *Group) Rebuilding() string {
 
 // seeRebuilt brings Raft's apply goroutine to rebuild, whether or not there is anything to apply.
 func (g *Group) seeRebuilt() {
-	g.resign(g.ctx)
+	g.stepAsideIfUnfit()
 	for wait := 200 * time.Millisecond; g.ctx.Err() == nil && g.wrong.Load() != nil; wait = min(2*wait, rebuildMaxRetry) {
 		// Either comes to fsm.rebuild: a snapshot unless nothing was applied since the start, an entry if somebody leads.
 		_ = g.answer(g.raft.Snapshot())
@@ -175,27 +171,6 @@ func (g *Group) seeRebuilt() {
 		}
 		pause(g.ctx, wait)
 	}
-}
-
-// resign hands the leadership over while this replica is wrong and has it. The first heir is drawn: the one that is furthest may be wrong too, and hand it back.
-func (g *Group) resign(ctx context.Context) {
-	first := rand.N(1 << 16)
-	for try := 0; ctx.Err() == nil && g.wrong.Load() != nil && g.raft.State() == raft.Leader && try < handOverTries; try++ {
-		others := g.otherVoters()
-		if len(others) == 0 {
-			return
-		}
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		if err := g.TransferTo(attempt, others[(first+try)%len(others)]); err != nil && ctx.Err() == nil {
-			g.log.Warn("cannot hand over the leadership of a wrong replica", "err", err)
-			pause(attempt, rebuildRetry)
-		}
-		cancel()
-	}
-}
-
-func (g *Group) otherVoters() []dc.NodeID {
-	return slices.DeleteFunc(g.voters(), func(n dc.NodeID) bool { return n == g.host.cfg.Node })
 }
 
 // rebuild replaces the content if it is wrong. It runs on the apply goroutine and returns false only if the group closes before it is right. The state

@@ -49,7 +49,7 @@ func (g *Group) suspects(leader dc.NodeID, now time.Time) (silent, crashed bool)
 func (g *Group) tune() {
 	t, at := g.host.cfg.Timing, time.Now()
 	now := tuning{leading: g.raft.State() == raft.Leader, held: g.holds.sweep(at)}
-	if now.held && g.host.cfg.Space() != nil {
+	if now.held && g.host.cfg.space().Full {
 		now.held = false // the log must not fill the disk
 	}
 	if leader, _ := g.Leader(); !now.leading && leader != 0 {
@@ -111,7 +111,9 @@ func (s tuning) timeouts(t Timing) (heartbeat, election time.Duration) {
 // weigh gives a tuning's cutTo. Raft counts entries only, and would keep 16 GiB of those of a MiB, whatever was deleted from the state.
 func (g *Group) weigh() uint64 {
 	last, bytes := g.raft.LastIndex(), g.host.cfg.Timing.TrailingBytes
-	if last == g.light {
+	if space := g.host.cfg.space(); space.Full && !space.Exhausted() {
+		bytes = min(bytes, fullTrailingBytes)
+	} else if last == g.light {
 		return 0
 	}
 	within, all := g.store.Newest(2 * bytes)

@@ -38,6 +38,9 @@ func (h *Host) watch() {
 			if turn || !g.steady(since) {
 				g.tune()
 			}
+			if turn {
+				g.stepAsideIfUnfit()
+			}
 		}
 	}
 }

@@ -111,11 +111,12 @@ func goroutineIDs() (self, parent string) {
 	return self, parent
 }
 
-// Debugf logs nothing. It counts the tables that a merge must create.
+// Debugf logs nothing. It counts the tables that a merge must create, and waits for space for each.
 func (l *badgerLog) Debugf(format string, args ...any) {
 	switch {
 	case strings.HasPrefix(format, builtMessage) && args[1] != uint64(0):
 		reportToMerge(func(m *merge) { m.tables++ })
+		l.awaitSpace()
 	case strings.HasPrefix(format, workedMessage):
 		reportToMerge(func(m *merge) { m.owner = l })
 	}

@@ -49,6 +49,9 @@ func (s *Shard) write(over *overlay, m Mark, clock int64) error {
 	if g.recent != nil {
 		rows, count = merged(&g.recent.rows, &over.rows), count+g.recent.rows.rows
 	}
+	if err := s.cfg.MakeRoom(); err != nil {
+		return &Fault{err}
+	}
 	if err := g.write(rows, count, m, clock, s.cfg.BootID); err != nil {
 		return &Fault{err}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -18,6 +19,8 @@ const (
 	// maxRefusals in a row end the process if there are maxStrayTables files that only a restart removes.
 	maxRefusals    = 10
 	maxStrayTables = 10
+	// mergeSpaceBytes must be free for a merge to create another table.
+	mergeSpaceBytes = 8 * tableBytesMax
 )
 
 // refused is called by a merge that checkMerge has refused, after it created some tables. It pauses the merge.
@@ -40,6 +43,23 @@ func (l *badgerLog) refused(cause error, created int) {
 		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
 		if db == nil || db.IsClosed() || db.Opts().NumCompactors == 0 || level0Full(db) {
 			return
+		}
+	}
+}
+
+// awaitSpace pauses a merge that is about to create a table on a nearly full disk, unless writes or Close wait for it.
+// What is left there is needed to delete, and a table that does not fit kills the process.
+func (l *badgerLog) awaitSpace() {
+	for db := l.db.Load(); db != nil && !db.IsClosed() && db.Opts().NumCompactors > 0; {
+		var disk syscall.Statfs_t
+		if syscall.Statfs(l.path, &disk) != nil || disk.Bavail*uint64(disk.Bsize) >= mergeSpaceBytes || level0Full(db) {
+			break
+		}
+		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
+	}
+	if l.cfg.MakeRoom != nil {
+		if err := l.cfg.MakeRoom(); err != nil {
+			l.cfg.Fatal(&Fault{err})
 		}
 	}
 }

@@ -41,6 +41,10 @@ type Config struct {
 	// will follow; until then entries are refused with dc.Unavailable. Otherwise Damaged and Fatal are called.
 	Replace func(error) bool
 
+	// MakeRoom, if set, is called before Badger writes rows or a table through a memory map. It may free space. If it
+	// returns an error, the shard fails instead of writing.
+	MakeRoom func() error
+
 	progress func() // tells Advances that a long verification is getting on
 
 	hooks hooks
@@ -96,6 +100,9 @@ func (c *Config) setDefaults() error {
 	if c.Replace == nil {
 		c.Replace = func(error) bool { return false }
 	}
+	if c.MakeRoom == nil {
+		c.MakeRoom = func() error { return nil }
+	}
 	if c.progress == nil {
 		c.progress = func() {}
 	}
@@ -138,7 +145,8 @@ type Restored struct{}
 // Apply and Restore come from one goroutine; everything else may be called from any.
 //
 // Disk full: Badger retries a failed flush for ever and then blocks Apply, and a write to a memory-mapped log on a full disk
-// kills the process (SIGBUS). The node therefore refuses writes while space is still left; see the reserve in srv/node.
+// kills the process (SIGBUS). The node therefore refuses writes while space is still left; see Config.MakeRoom, and the reserve in
+// srv/node.
 type Shard struct {
 	unlock  func() // the directory
 	dir     string

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"missingos/ctl/reexec"
 	"missingos/srv/node"
@@ -14,9 +15,28 @@ import (
 // program is recorded before main runs, which removes secrets from the environment.
 var program = reexec.Self()
 
+var began = time.Now()
+
+const (
+	// leastRun keeps a daemon that fails at once from restarting in a tight loop.
+	leastRun = 2 * time.Second
+	// leastDescriptors is a limit under which a new process might not get as far as waiting for a higher one.
+	leastDescriptors = 16
+)
+
+// reexecAfterFailure replaces the process without closing anything, which to its files and tasks is a crash.
+func reexecAfterFailure() error {
+	time.Sleep(leastRun - time.Since(began))
+	var limit syscall.Rlimit
+	for syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil && limit.Max < leastDescriptors {
+		time.Sleep(time.Second)
+	}
+	return program.Exec()
+}
+
 // runNode runs a node. After `dcctl node restart` it runs the installed binary in place of this process.
 func runNode(ctx context.Context, cfg node.Config) error {
-	cfg.CheckInstalled = program.Check
+	cfg.CheckInstalled, cfg.Reexec = program.Check, reexecAfterFailure
 	err := node.Run(ctx, cfg)
 	if !errors.Is(err, node.ErrReexec) {
 		return err

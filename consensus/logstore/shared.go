@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -24,6 +25,8 @@ type SharedConfig struct {
 	// Fatal is called with an error of the disk and must not return in production: after a failed fsync nobody knows what is on it.
 	Fatal func(err error)
 	Log   *slog.Logger // default: discard
+	// MakeRoom, if set, is called when a write finds the disk full. Unless it fails, the write is repeated.
+	MakeRoom func() error
 }
 
 const (
@@ -305,7 +308,11 @@ func (s *Shared) write(b *batch) error {
 	for off := 0; off < len(b.buf); {
 		off += sealRecord(b.buf[off:], crc)
 	}
-	if err := s.put(seg, b.buf); err != nil {
+	err := s.put(seg, b.buf)
+	if errors.Is(err, syscall.ENOSPC) && s.cfg.MakeRoom != nil && s.cfg.MakeRoom() == nil {
+		err = s.put(seg, b.buf)
+	}
+	if err != nil {
 		return err
 	}
 	if err := seg.file.Sync(); err != nil {

@@ -212,6 +212,7 @@ func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 // heard answers the heartbeats that are no news, and gives the slots of the others. So a follower answers its leader however busy its main loop is,
 // and an idle group's heartbeat costs no goroutine.
 func (t *Transport) heard(r *BeatRequest, reply *BeatReply) (news []int) {
+	space := t.space()
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	slots, answers := make([]BeatSlot, len(r.Groups)), make([]AppendReply, len(r.Groups))
@@ -237,6 +238,7 @@ func (t *Transport) heard(r *BeatRequest, reply *BeatReply) (news []int) {
 			l.remind(r.From, r.Terms[i])
 		}
 		answers[i].Term, answers[i].LastIndex, answers[i].Success = r.Terms[i], last, true
+		answers[i].Full, answers[i].UsableBytes = space.Full, space.UsableBytes
 		slots[i].Answered, slots[i].Reply = true, &answers[i]
 	}
 	return news

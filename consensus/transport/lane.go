@@ -25,6 +25,8 @@ type Lane struct {
 	silent    atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
 	yielded   atomic.Uint64 // pre-votes that this replica has granted
 	doublings atomic.Int32  // see SetBackoff
+	anyFull   atomic.Bool   // of the followers
+	needed    atomic.Bool   // see Needed
 	ctx       context.Context
 	cancel    context.CancelFunc
 	closing   sync.Once
@@ -34,6 +36,9 @@ type Lane struct {
 	peers    map[dc.NodeID]*peer
 	matched  map[dc.NodeID]match
 	electing map[dc.NodeID]time.Time // see sawElecting
+
+	followers map[dc.NodeID]*follower // guarded by mu, like termBegan
+	termBegan time.Time
 }
 
 var (
@@ -218,14 +223,21 @@ func (l *Lane) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *
 		From: l.from(), Group: uint64(l.group), Term: args.Term, PrevIndex: args.PrevLogEntry, PrevTerm: args.PrevLogTerm,
 		Commit: args.LeaderCommitIndex, Entries: encodeEntries(args.Entries), Incarnation: recipient(id),
 	}
+	if !isHeartbeat(r) {
+		if r.Spare, err = l.awaitSpaceForEntries(id, args); err != nil {
+			return err
+		}
+	}
 	var reply *AppendReply
 	switch life := l.t.beats(n).life.Load(); {
 	case isHeartbeat(r):
 		reply, err = l.beat(n, r)
+		l.noteAnswer(n, reply, err)
 	case l.repeats(n, r, life):
 		reply = &AppendReply{Term: r.Term, LastIndex: r.PrevIndex, Success: true}
 	default:
 		reply, err = l.append(target, r)
+		l.noteAnswer(n, reply, err)
 		if err == nil && reply.Success && len(r.Entries) == 0 {
 			l.acknowledged(n, r, life)
 		} else {
@@ -302,11 +314,15 @@ func (l *Lane) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args
 	if err != nil {
 		return err
 	}
+	spare, err := l.awaitSpace(id, args.Term, func(uint64) bool { return true }) // only the follower learns its size
+	if err != nil {
+		return err
+	}
 	return l.call(target, installTimeout, func(ctx context.Context, c RaftClient) error {
 		reply, err := c.InstallSnapshot(ctx, &InstallSnapshotRequest{
 			From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm,
 			Configuration: args.Configuration, ConfigurationIndex: args.ConfigurationIndex, Version: int32(args.SnapshotVersion), Manifest: manifest,
-			Incarnation: recipient(id),
+			Incarnation: recipient(id), Spare: spare,
 		})
 		if err == nil {
 			*resp = raft.InstallSnapshotResponse{RPCHeader: headerOf(target), Term: reply.Term, Success: reply.Success}

@@ -26,13 +26,13 @@ func removes(a *raft.AppendEntriesRequest, n raft.ServerID) bool {
 }
 
 // mayStand is false of a replica that is no voter by its own log. Raft lets such a one stand if it was handed the leadership, and others do not look.
-// And of one that lacks what it knows to be committed: only nodes of the past would elect it.
+// And of one that lacks what it knows to be committed: only nodes of the past would elect it. And of one that cannot write.
 func (l *Lane) mayStand() bool {
 	if l.replica == nil {
 		return true
 	}
 	_, last := l.replica.Progress()
-	return last >= l.replica.Committed() && l.has(l.self(), raft.Voter)
+	return last >= l.replica.Committed() && l.has(l.self(), raft.Voter) && !l.t.space().Exhausted()
 }
 
 // ballot makes of r what has Raft go by the logs alone, whether or not it knows the candidate as a voter; nil if r is to be refused.

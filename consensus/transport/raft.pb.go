@@ -117,6 +117,7 @@ type AppendRequest struct {
 	Commit        uint64                 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
 	Entries       []*Entry               `protobuf:"bytes,7,rep,name=entries,proto3" json:"entries,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // of the replica that the message is for; any other refuses it
+	Spare         bool                   `protobuf:"varint,9,opt,name=spare,proto3" json:"spare,omitempty"`              // a majority has space without the recipient, which refuses the entries if its disk is full
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -207,12 +208,21 @@ func (x *AppendRequest) GetIncarnation() uint64 {
 	return 0
 }
 
+func (x *AppendRequest) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
+}
+
 type AppendReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Term           uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
 	LastIndex      uint64                 `protobuf:"varint,2,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	Success        bool                   `protobuf:"varint,3,opt,name=success,proto3" json:"success,omitempty"`
 	NoRetryBackoff bool                   `protobuf:"varint,4,opt,name=no_retry_backoff,json=noRetryBackoff,proto3" json:"no_retry_backoff,omitempty"`
+	Full           bool                   `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`                                  // the disk has reached its reserve
+	UsableBytes    uint64                 `protobuf:"varint,6,opt,name=usable_bytes,json=usableBytes,proto3" json:"usable_bytes,omitempty"` // of the reserve, if full; zero: nothing can be written
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -273,6 +283,20 @@ func (x *AppendReply) GetNoRetryBackoff() bool {
 		return x.NoRetryBackoff
 	}
 	return false
+}
+
+func (x *AppendReply) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
+}
+
+func (x *AppendReply) GetUsableBytes() uint64 {
+	if x != nil {
+		return x.UsableBytes
+	}
+	return 0
 }
 
 type BeatRequest struct {
@@ -620,6 +644,7 @@ type InstallSnapshotRequest struct {
 	Version            int32                  `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	Manifest           []byte                 `protobuf:"bytes,9,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	Incarnation        uint64                 `protobuf:"fixed64,10,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // as in AppendRequest
+	Spare              bool                   `protobuf:"varint,11,opt,name=spare,proto3" json:"spare,omitempty"`              // as in AppendRequest
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -722,6 +747,13 @@ func (x *InstallSnapshotRequest) GetIncarnation() uint64 {
 		return x.Incarnation
 	}
 	return 0
+}
+
+func (x *InstallSnapshotRequest) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
 }
 
 type InstallSnapshotReply struct {
@@ -1042,6 +1074,7 @@ type ProgressReply struct {
 	LastIndex     uint64                 `protobuf:"varint,2,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Unfitness     uint32                 `protobuf:"varint,5,opt,name=unfitness,proto3" json:"unfitness,omitempty"` // zero if the replica may lead, and higher the less it should
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1100,6 +1133,13 @@ func (x *ProgressReply) GetTerm() uint64 {
 func (x *ProgressReply) GetIncarnation() uint64 {
 	if x != nil {
 		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ProgressReply) GetUnfitness() uint32 {
+	if x != nil {
+		return x.Unfitness
 	}
 	return 0
 }
@@ -1796,7 +1836,7 @@ const file_raft_proto_rawDesc = "" +
 	"extensions\x18\x05 \x01(\fR\n" +
 	"extensions\x12\x1f\n" +
 	"\vappended_ns\x18\x06 \x01(\x03R\n" +
-	"appendedNs\"\xf0\x01\n" +
+	"appendedNs\"\x86\x02\n" +
 	"\rAppendRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x12\n" +
@@ -1806,13 +1846,16 @@ const file_raft_proto_rawDesc = "" +
 	"\tprev_term\x18\x05 \x01(\x04R\bprevTerm\x12\x16\n" +
 	"\x06commit\x18\x06 \x01(\x04R\x06commit\x12+\n" +
 	"\aentries\x18\a \x03(\v2\x11.dc.raft.v1.EntryR\aentries\x12 \n" +
-	"\vincarnation\x18\b \x01(\x06R\vincarnation\"\x84\x01\n" +
+	"\vincarnation\x18\b \x01(\x06R\vincarnation\x12\x14\n" +
+	"\x05spare\x18\t \x01(\bR\x05spare\"\xbb\x01\n" +
 	"\vAppendReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x02 \x01(\x04R\tlastIndex\x12\x18\n" +
 	"\asuccess\x18\x03 \x01(\bR\asuccess\x12(\n" +
-	"\x10no_retry_backoff\x18\x04 \x01(\bR\x0enoRetryBackoff\"s\n" +
+	"\x10no_retry_backoff\x18\x04 \x01(\bR\x0enoRetryBackoff\x12\x12\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\x12!\n" +
+	"\fusable_bytes\x18\x06 \x01(\x04R\vusableBytes\"s\n" +
 	"\vBeatRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12\x14\n" +
@@ -1839,7 +1882,7 @@ const file_raft_proto_rawDesc = "" +
 	"\vincarnation\x18\b \x01(\x06R\vincarnation\"9\n" +
 	"\tVoteReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
-	"\agranted\x18\x02 \x01(\bR\agranted\"\xc1\x02\n" +
+	"\agranted\x18\x02 \x01(\bR\agranted\"\xd7\x02\n" +
 	"\x16InstallSnapshotRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x12\n" +
@@ -1852,7 +1895,8 @@ const file_raft_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\x05R\aversion\x12\x1a\n" +
 	"\bmanifest\x18\t \x01(\fR\bmanifest\x12 \n" +
 	"\vincarnation\x18\n" +
-	" \x01(\x06R\vincarnation\"D\n" +
+	" \x01(\x06R\vincarnation\x12\x14\n" +
+	"\x05spare\x18\v \x01(\bR\x05spare\"D\n" +
 	"\x14InstallSnapshotReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
 	"\asuccess\x18\x02 \x01(\bR\asuccess\"=\n" +
@@ -1870,13 +1914,14 @@ const file_raft_proto_rawDesc = "" +
 	"\x0fProgressRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12)\n" +
-	"\x10incarnation_only\x18\x03 \x01(\bR\x0fincarnationOnly\"~\n" +
+	"\x10incarnation_only\x18\x03 \x01(\bR\x0fincarnationOnly\"\x9c\x01\n" +
 	"\rProgressReply\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\x04R\aapplied\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x02 \x01(\x04R\tlastIndex\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\x90\x01\n" +
+	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12\x1c\n" +
+	"\tunfitness\x18\x05 \x01(\rR\tunfitness\"\x90\x01\n" +
 	"\vPullRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x16\n" +

@@ -116,6 +116,16 @@ func (m *AppendRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Spare {
+		i--
+		if m.Spare {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x48
+	}
 	if m.Incarnation != 0 {
 		i -= 8
 		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Incarnation))
@@ -196,6 +206,21 @@ func (m *AppendReply) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.UsableBytes != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.UsableBytes))
+		i--
+		dAtA[i] = 0x30
+	}
+	if m.Full {
+		i--
+		if m.Full {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x28
 	}
 	if m.NoRetryBackoff {
 		i--
@@ -592,6 +617,16 @@ func (m *InstallSnapshotRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Spare {
+		i--
+		if m.Spare {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x58
 	}
 	if m.Incarnation != 0 {
 		i -= 8
@@ -990,6 +1025,11 @@ func (m *ProgressReply) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Unfitness != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Unfitness))
+		i--
+		dAtA[i] = 0x28
 	}
 	if m.Incarnation != 0 {
 		i -= 8
@@ -1675,6 +1715,9 @@ func (m *AppendRequest) SizeVT() (n int) {
 	if m.Incarnation != 0 {
 		n += 9
 	}
+	if m.Spare {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1696,6 +1739,12 @@ func (m *AppendReply) SizeVT() (n int) {
 	}
 	if m.NoRetryBackoff {
 		n += 2
+	}
+	if m.Full {
+		n += 2
+	}
+	if m.UsableBytes != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.UsableBytes))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1858,6 +1907,9 @@ func (m *InstallSnapshotRequest) SizeVT() (n int) {
 	if m.Incarnation != 0 {
 		n += 9
 	}
+	if m.Spare {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1983,6 +2035,9 @@ func (m *ProgressReply) SizeVT() (n int) {
 	}
 	if m.Incarnation != 0 {
 		n += 9
+	}
+	if m.Unfitness != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Unfitness))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -2598,6 +2653,26 @@ func (m *AppendRequest) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Incarnation = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
 			iNdEx += 8
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Spare", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Spare = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -2727,6 +2802,45 @@ func (m *AppendReply) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.NoRetryBackoff = bool(v != 0)
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Full", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Full = bool(v != 0)
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field UsableBytes", wireType)
+			}
+			m.UsableBytes = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.UsableBytes |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -3771,6 +3885,26 @@ func (m *InstallSnapshotRequest) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Incarnation = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
 			iNdEx += 8
+		case 11:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Spare", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Spare = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -4623,6 +4757,25 @@ func (m *ProgressReply) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Incarnation = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
 			iNdEx += 8
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Unfitness", wireType)
+			}
+			m.Unfitness = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Unfitness |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

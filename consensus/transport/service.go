@@ -47,6 +47,11 @@ func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, er
 	if err != nil {
 		return nil, err
 	}
+	if !isHeartbeat(r) || l.replica != nil && r.Term > l.replica.CurrentTerm() {
+		if err := s.t.admitWrite(r.Spare); err != nil {
+			return nil, err
+		}
+	}
 	cmd := &raft.AppendEntriesRequest{
 		RPCHeader: header(r.From), Term: r.Term,
 		PrevLogEntry: r.PrevIndex, PrevLogTerm: r.PrevTerm, LeaderCommitIndex: r.Commit, Entries: decodeEntries(r.Entries),
@@ -68,7 +73,11 @@ func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, er
 	if !ok {
 		return nil, fmt.Errorf("unexpected response %T", resp)
 	}
-	return &AppendReply{Term: a.Term, LastIndex: a.LastLog, Success: a.Success, NoRetryBackoff: a.NoRetryBackoff}, nil
+	space := s.t.space()
+	return &AppendReply{
+		Term: a.Term, LastIndex: a.LastLog, Success: a.Success, NoRetryBackoff: a.NoRetryBackoff,
+		Full: space.Full, UsableBytes: space.UsableBytes,
+	}, nil
 }
 
 func isHeartbeat(r *AppendRequest) bool {
@@ -79,6 +88,9 @@ func isHeartbeat(r *AppendRequest) bool {
 func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 	l, err := s.t.admitFor(ctx, r.From, r.Group, r.Incarnation, Unknown)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.t.admitWrite(false); err != nil {
 		return nil, err
 	}
 	cmd := l.ballot(r)
@@ -111,6 +123,10 @@ func (s service) InstallSnapshot(ctx context.Context, r *InstallSnapshotRequest)
 	if len(r.Manifest) == 0 { // Raft would panic on reading it
 		return nil, dc.Errorf(dc.Invalid, "raft", l.group.String(), "the snapshot offer has no manifest")
 	}
+	if err := s.t.admitWrite(r.Spare); err != nil {
+		return nil, err
+	}
+	l.needed.Store(!r.Spare)
 	cmd := &raft.InstallSnapshotRequest{
 		RPCHeader: header(r.From), SnapshotVersion: raft.SnapshotVersion(r.Version), Term: r.Term,
 		LastLogIndex: r.LastIndex, LastLogTerm: r.LastTerm, Configuration: r.Configuration,
@@ -137,6 +153,9 @@ func (s service) InstallSnapshot(ctx context.Context, r *InstallSnapshotRequest)
 func (s service) TimeoutNow(ctx context.Context, r *TimeoutNowRequest) (*TimeoutNowReply, error) {
 	l, err := s.t.admit(ctx, r.From, r.Group, Named)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.t.admitWrite(false); err != nil {
 		return nil, err
 	}
 	// The order names no incarnation, since an election is always safe. One for a predecessor would only disturb.
@@ -179,9 +198,13 @@ func (s service) Progress(ctx context.Context, r *ProgressRequest) (*ProgressRep
 		return nil, err
 	}
 	applied, last := l.replica.Progress()
-	return &ProgressReply{
+	reply := &ProgressReply{
 		Applied: applied, LastIndex: last, Term: l.replica.CurrentTerm(), Incarnation: uint64(l.incarnation()),
-	}, nil
+	}
+	if ranked, ok := l.replica.(Ranked); ok {
+		reply.Unfitness = ranked.Unfitness()
+	}
+	return reply, nil
 }
 
 func header(from uint64) raft.RPCHeader {

@@ -48,6 +48,8 @@ type Config struct {
 	Rest time.Duration
 	// Canvass is how long a voter that still has a leader is asked again for its pre-vote; see prevote.go. Zero: not at all.
 	Canvass time.Duration
+	// Space, if set, describes this node's disk; see space.go. It is asked for every message, so it must be cheap.
+	Space func() Space
 }
 
 // A Replica is what the transport asks of a group on this node besides Raft's own messages.

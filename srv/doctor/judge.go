@@ -223,12 +223,15 @@ func gibibytes(n uint64) string { return fmt.Sprintf("%.1f GiB", float64(n)/dc.G
 func spaceFault(f *doctorpb.Facts) (Level, string, string) {
 	const advice = "Delete data, enlarge the disk, or add nodes."
 	switch d := f.Disk; {
+	case d.GetShortage() != "" && (d.FreeBytes > d.ReserveBytes || d.TotalBytes == 0):
+		return Problem, "the node stores nothing, since " + d.Shortage,
+			"Free space or inodes, repair and remount the disk, or raise the daemon's limit of open files."
 	case d.GetTotalBytes() == 0: // reported as latency
 	case d.FreeBytes <= d.ReserveBytes:
-		return Problem, fmt.Sprintf("writes are refused: %s are free, and the reserve is %s",
+		return Problem, fmt.Sprintf("the disk is full: %s are free, and the reserve is %s",
 			gibibytes(d.FreeBytes), gibibytes(d.ReserveBytes)), advice
 	case d.FreeBytes-d.ReserveBytes < d.TotalBytes/20:
-		return Warning, "writes will be refused after " + gibibytes(d.FreeBytes-d.ReserveBytes) + " more", advice
+		return Warning, "the disk will be full after " + gibibytes(d.FreeBytes-d.ReserveBytes) + " more", advice
 	}
 	return OK, "", ""
 }

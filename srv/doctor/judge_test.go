@@ -73,10 +73,10 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 		"warning disk latency [n2 n3] the data directory is in memory, and is lost at a reboot": func(f facts) {
 			f.Disk.InMemory = true
 		},
-		"warning disk space [n2 n3] writes will be refused after 2.0 GiB more": func(f facts) {
+		"warning disk space [n2 n3] the disk will be full after 2.0 GiB more": func(f facts) {
 			f.Disk.FreeBytes = 7 * dc.GiB
 		},
-		"problem disk space [n2 n3] writes are refused: 1.0 GiB are free, and the reserve is 5.0 GiB": func(f facts) {
+		"problem disk space [n2 n3] the disk is full: 1.0 GiB are free, and the reserve is 5.0 GiB": func(f facts) {
 			f.Disk.FreeBytes = dc.GiB
 		},
 		"problem network [n2 n3] cannot reach n1 at a:1 (refused)": func(f facts) {

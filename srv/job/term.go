@@ -64,6 +64,7 @@ func (t *term) run(ctx context.Context) error {
 	defer t.abandon(nil)
 	t.over = ctx.Done()
 	if err := t.begin(ctx); err != nil {
+		replica.StartFailed(t.replica, err)
 		return err
 	}
 	t.serving.Store(true)
@@ -148,6 +149,9 @@ func (t *term) insist(ctx context.Context, c *command.JobsCommand) (*command.Job
 		if kind := dc.KindOf(err); ctx.Err() != nil || kind != dc.Unavailable && kind != dc.NotLeader && kind != dc.NoSpace {
 			t.abandon(err)
 			return nil, err
+		}
+		if !t.serving.Load() {
+			replica.StartFailed(t.replica, err)
 		}
 	}
 }

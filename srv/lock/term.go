@@ -108,6 +108,7 @@ func (t *term) takeOver(ctx context.Context) bool {
 	defer cancel()
 	res, err := t.do(ctx, t.replica.NewID(), &command.LockTakeOver{})
 	if err != nil {
+		replica.StartFailed(t.replica, err)
 		return false
 	}
 	var sessions []*command.LockSession
@@ -125,6 +126,7 @@ func (t *term) takeOver(ctx context.Context) bool {
 		return nil
 	})
 	if err != nil {
+		replica.StartFailed(t.replica, err)
 		return false
 	}
 	t.mu.Lock()

@@ -39,7 +39,8 @@ type viewNode struct {
 	decommission bool
 	up           bool // heard of lately
 	dead         bool // silent for longer than the grace
-	full         bool // its disk has reached its reserve
+	full         bool // its disk has reached its reserve, or it cannot write for another reason
+	longFull     bool // for longer than the grace
 	zone, rack   string
 }
 
@@ -74,7 +75,7 @@ type move struct {
 
 // place says which groups should be elsewhere. First what must be: a removed node is taken out at once, a dead one when there is another for it, a
 // group short of replicas gets nodes; a group is never left without nodes. Then what is better, one replica a group at a time and only for groups
-// that are settled: replicas leave draining nodes, groups that are larger than they should be shrink, replicas spread over zones and racks, nodes hold
+// that are settled: replicas leave nodes that drain or stay full, groups that are larger than they should be shrink, replicas spread over zones and racks, nodes hold
 // equally many. Each of these steps lowers, in this order, the number of replicas on draining nodes, of surplus replicas, of pairs that share a
 // zone or rack, and the sum of squares of what nodes hold, and raises none before it: so it ends, and then nothing moves.
 func (v *view) place() []placement {
@@ -153,7 +154,7 @@ func (v *view) need(g viewGroup, held map[dc.NodeID]int) []dc.NodeID {
 	for len(keep) < want {
 		id, ok := v.best(keep, held, dead...)
 		if !ok {
-			id, ok = v.bestOf(keep, held, dead, true) // rather on a full node than too few: its group stops growing
+			id, ok = v.bestOf(keep, held, dead, true) // rather on a full node than too few: it may get space
 		}
 		if !ok {
 			break
@@ -196,7 +197,7 @@ func (v *view) better(g viewGroup, held map[dc.NodeID]int) ([]dc.NodeID, bool) {
 		return without(g.desired, v.worst(g, held)), true
 	}
 	for _, id := range g.desired {
-		if !v.node(id).drain {
+		if n := v.node(id); !n.drain && !n.longFull {
 			continue
 		}
 		rest := without(g.desired, id)
@@ -356,14 +357,14 @@ func (v *view) heir(g viewGroup, leads map[dc.NodeID]int, loads map[dc.NodeID]fl
 	}
 	var open []dc.NodeID
 	for _, id := range g.desired {
-		if id != g.leader && v.node(id).open() && v.reachable(id, g.leader) && !v.outdated[id] {
+		if id != g.leader && v.node(id).mayLead() && v.reachable(id, g.leader) && !v.outdated[id] {
 			open = append(open, id)
 		}
 	}
 	if len(open) == 0 {
 		return 0, false
 	}
-	if g.prefer != 0 && v.node(g.prefer).open() {
+	if g.prefer != 0 && v.node(g.prefer).mayLead() {
 		return g.prefer, slices.Contains(open, g.prefer)
 	}
 	if g.load >= busyLoad {
@@ -383,7 +384,10 @@ func (v *view) node(id dc.NodeID) viewNode {
 	return v.nodes[i]
 }
 
-// open tells whether the node may lead and hold more.
+// mayLead tells whether to move leaderships to the node. Its replicas would refuse them if it is full.
+func (n viewNode) mayLead() bool { return n.open() && !n.full }
+
+// open tells whether the node is up and is to keep its replicas.
 func (n viewNode) open() bool { return n.up && n.member() && !n.drain }
 
 // member tells whether the node is a full member, the only kind that holds replicas.

@@ -48,6 +48,8 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 				n.name)
 		case n.up && !v.reachable(id, g.leader):
 			say("%s is unreachable or slow for %s: it is given no leadership", n.name, v.names(v.faultyFrom[id]))
+		case n.full:
+			say("%s is full: it leads and takes entries only if too few others have space", n.name)
 		case n.drain && !other:
 			say("%s is draining, and no other node is available to take its replica", n.name)
 		case n.drain && !g.settled:

@@ -17,7 +17,7 @@ const (
 	linkSettle = 5 * time.Second
 )
 
-// follow sets b.since from the node's previous heartbeat, which is nil for its first in this term.
+// follow sets b.since and b.fullAt from the node's previous heartbeat, which is nil for its first in this term.
 func (b *beat) follow(previous *beat) {
 	switch {
 	case previous == nil:
@@ -26,6 +26,11 @@ func (b *beat) follow(previous *beat) {
 		b.since = b.at
 	default:
 		b.since = previous.since
+	}
+	if b.req.Full {
+		if b.fullAt = b.at; previous != nil && previous.req.Full {
+			b.fullAt = previous.fullAt
+		}
 	}
 }
 

@@ -73,6 +73,10 @@ func (v *view) moveGroup(req *dcpb.MetaMoveGroupRequest) (*command.MetaPlace, er
 			return nil, dc.Errorf(dc.Invalid, "move group", g.name,
 				"%s cannot lead: it has no replica of the group, which is on %s", n.name, v.names(nodes))
 		}
+		if n.full {
+			return nil, dc.Errorf(dc.NoSpace, "move group", g.name,
+				"%s cannot lead: it is full (see `dcctl status`)", n.name)
+		}
 		op.Prefer = proto.Uint64(uint64(n.id))
 	}
 	for _, n := range nodes {

@@ -67,6 +67,7 @@ type term struct {
 type beat struct {
 	at       time.Time
 	since    time.Time // from when on the node has been heard without a gap
+	fullAt   time.Time // from when on it has been full; zero if it is not
 	clock    int64
 	req      *dcpb.MetaHeartbeatRequest
 	replicas map[dc.GroupID]*dcpb.MetaReplicaState
@@ -246,6 +247,7 @@ func (s *Service) linklessViewLocked(t *term, rec *records) *view {
 			id: id, name: n.Name, removed: n.State == command.MetaNode_STATE_REMOVED, drain: n.Drain, decommission: n.Decommission,
 			up: b != nil && silent < downAfter, dead: silent > s.cfg.DeadAfter, full: b != nil && b.req.Full,
 			zone: n.Labels[zoneLabel], rack: n.Labels[rackLabel], worker: n.Worker,
+			longFull: b != nil && b.req.Full && b.at.Sub(b.fullAt) > s.cfg.DeadAfter,
 		})
 	}
 	for _, g := range rec.groups {
@@ -311,13 +313,14 @@ func (t *term) factsLocked(v *view, g *viewGroup) {
 		if m.Voter && slices.Contains(g.desired, id) {
 			voters++
 		}
-		level = level && t.healthLocked(g.id, id, r) == "ok"
+		health := t.healthLocked(g.id, id, r)
+		level = level && (health == "ok" || health == "behind" && v.node(id).full) // that one would be waited for in vain
 	}
 	same := voters == len(g.desired) && voters == len(r.Members)
 	g.settled, g.changing = same && level, !same
 	for _, id := range g.desired {
 		votes := slices.ContainsFunc(r.Members, func(m *dcpb.MetaMember) bool { return m.Voter && dc.NodeID(m.Node) == id })
-		g.changing = g.changing && (votes || v.node(id).up)
+		g.changing = g.changing && (votes || v.node(id).up && !v.node(id).full)
 	}
 }
 

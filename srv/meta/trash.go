@@ -214,12 +214,18 @@ func (t *term) readTrash() (all []*command.MetaDescriptor, err error) {
 	return all, err
 }
 
-// dueTrash picks the entries that have left or expired, and the others that are stored on a full disk.
+// dueTrash picks the entries that have left or expired, and the others whose groups refuse writes for lack of space.
 func (t *term) dueTrash(entries []*command.MetaDescriptor) (due, onFullDisks []*command.MetaDescriptor) {
 	now := t.replica.Clock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	full := func(g uint64) bool { return slices.ContainsFunc(t.groups[dc.GroupID(g)].desired, t.nodes.full.has) }
+	full := func(g uint64) bool {
+		nodes := t.groups[dc.GroupID(g)].desired
+		healthy := slices.DeleteFunc(slices.Clone(nodes), func(n dc.NodeID) bool {
+			return t.nodes.full.has(n) || t.nodes.down.has(n)
+		})
+		return len(healthy) <= len(nodes)/2 && slices.ContainsFunc(nodes, t.nodes.full.has)
+	}
 	for _, d := range entries {
 		if d.Trash.Entry == "" || d.Trash.ExpiresMs <= now {
 			due = append(due, d)

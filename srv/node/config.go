@@ -48,7 +48,7 @@ type Config struct {
 	Metrics string
 	// NoPprof turns off the profiles that the Metrics listener serves at /debug/pprof/.
 	NoPprof bool
-	// ReserveBytes of the file system that holds Dir stay free: writes are refused before. 0 means 5% of it.
+	// ReserveBytes of the file system that holds Dir stay free: below that the node is full. 0 means 5% of it.
 	ReserveBytes uint64
 	// SnapshotRate is how many bytes a second the states may take that this node sends to replicas that are far behind, and as many those that it
 	// receives. 0 means 32 MiB; less than 0 is no limit.
@@ -89,6 +89,9 @@ type Config struct {
 	BootID string
 	// Fatal is told of failures after which the process must not go on. It should not return. Default: log, and exit with status 1.
 	Fatal func(error)
+	// Reexec, if set, replaces the process with a new daemon. The default Fatal calls it when the cause is a lack of
+	// space, inodes or descriptors, or a read-only disk, so that the node returns without a service manager too.
+	Reexec func() error
 	// CheckInstalled, if set, lets `dcctl node restart` end Run with ErrReexec. It fails unless the binary that would
 	// run then starts with this daemon's flags, and gives its version.
 	CheckInstalled func(context.Context) (version string, err error)
@@ -216,8 +219,12 @@ func (c *Config) fill() error {
 		c.Now = time.Now
 	}
 	if c.Fatal == nil {
-		log := c.Log
+		log, reexec := c.Log, c.Reexec
 		c.Fatal = func(err error) {
+			if reexec != nil && isShortage(err) {
+				log.Error("fatal error: the daemon starts again, and waits until it can write", "err", err)
+				err = reexec()
+			}
 			log.Error("fatal error: the daemon must stop", "err", err)
 			os.Exit(1)
 		}

@@ -22,8 +22,8 @@ func (n *Node) newEnv() *tree.Env {
 		Log: n.log, Registry: n.metrics.registry, Fatal: n.cfg.Fatal, Spans: n.spans,
 		Now: n.clock.now, ClockAgreed: n.clock.isAgreed, ClockOffset: n.clock.offset,
 		Disk: func() tree.Disk {
-			free, total := n.space.sizes()
-			return tree.Disk{Free: free, Total: total, Reserve: n.space.limit()}
+			now := n.space.state.Load()
+			return tree.Disk{Free: now.free.bytes, Total: now.totalBytes, Reserve: now.reserve.bytes, Shortage: now.shortage}
 		},
 		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
 		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
@@ -37,7 +37,7 @@ func (n *Node) newEnv() *tree.Env {
 			n.knownStatus(reply)
 			return reply
 		},
-		Links: n.links.faults, Notices: n.notices,
+		Links: n.links.faults, Notices: n.copyNotices,
 		IssueTime: n.issueTime, Renewed: n.id.Renewed, RenewalFailure: n.certs.failure,
 		Worker: n.isWorker(), Standing: n.records,
 		ReplicasOf: func(kind string) tree.Replicas { return kindView{replicasView{n}, kind} },

@@ -132,7 +132,7 @@ func Start(cfg Config) (_ *Node, err error) {
 // open makes the parts, bottom up, without starting anything but the listener.
 func (n *Node) open() (net.Listener, error) {
 	var err error
-	if n.space, err = newSpace(n.cfg.Dir, n.cfg.ReserveBytes, n.log); err != nil {
+	if n.space, err = newSpace(n.cfg.Dir, n.id.Name, n.cfg.ReserveBytes, n.log); err != nil {
 		return nil, err
 	}
 	n.addChecksums()
@@ -197,12 +197,13 @@ func (n *Node) open() (net.Listener, error) {
 		Dial:  func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
 		Spans: n.spans, Mapped: g.mapped, Format012: n.directory.allowsIncarnations,
 		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
+		Reserve: n.space.checkReserve, MakeRoom: n.space.makeRoom,
 	})
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
-		kinds: map[string]replica.Kind{},
+		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom,
 	}
 	n.metrics.watch(n)
 	both := registrars{n.server, carried, n.local}
@@ -389,13 +390,15 @@ func (n *Node) founded(m *member) bool {
 	return err == nil && there
 }
 
-// mayGrow tells whether the replicas of a group have room.
-func (n *Node) mayGrow(g dc.GroupID) error {
-	rec, ok := n.directory.group(g)
-	if !ok {
-		return n.space.grow(nil)
+// mayGrow tells whether enough replicas of a group have room. A full follower of 0.12 neither says so nor refuses
+// entries, so all must have room while there may be one.
+func (n *Node) mayGrow(m *member) error {
+	if rec, ok := n.directory.group(m.id); ok {
+		if err := n.space.checkOthers(rec.Nodes); err != nil && n.allowsFormat013() != nil {
+			return err
+		}
 	}
-	return n.space.grow(rec.Nodes)
+	return m.group.MayGrow()
 }
 
 func (n *Node) serveAdmin() error {
@@ -461,10 +464,11 @@ func (n *Node) Abort(ctx context.Context) error {
 // ErrRestart, as the cause of the end of Run's ctx, leaves tasks running: a daemon that starts within their lease takes them over.
 var ErrRestart = errors.New("the daemon may be started again")
 
-// Run runs the node of cfg.Dir until ctx ends or it cannot go on, and closes it.
+// Run runs the node of cfg.Dir until ctx ends or it cannot go on, and closes it. While a lack of space, inodes or
+// descriptors or a read-only disk keeps the node from starting, it waits.
 func Run(ctx context.Context, cfg Config) error {
-	n, err := Start(cfg)
-	if err != nil {
+	n, err := startWhenPossible(ctx, cfg)
+	if err != nil || n == nil {
 		return err
 	}
 	select {

@@ -236,5 +236,8 @@ func (m *member) Term() dc.Term {
 	return term
 }
 
+// StartFailed is what replica.StartFailed calls.
+func (m *member) StartFailed(err error) { m.group.StartFailed(err) }
+
 // HandedOver implements replica.Succession.
 func (m *member) HandedOver() dc.Term { return m.group.HandedOver() }

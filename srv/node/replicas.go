@@ -32,15 +32,16 @@ type replicas struct {
 	host   *consensus.Host
 	kinds  map[string]replica.Kind
 	lead   func(ctx context.Context, m *member)        // run beside a kind's own Lead
-	grow   func(g dc.GroupID) error                    // says dc.NoSpace when a group's state may not grow any more
+	grow   func(m *member) error                       // says dc.NoSpace when a group's state may not grow any more
 	timed  func(context.Context)                       // comes before each proposal
 	allows func(tree.Feature) error                    // says dc.Unsupported while a node runs a version that does not know it
 	holds  func(ctx context.Context, f dc.Fence) error // says dc.Stale when a lock is not held under a fencing token
 	fatal  func(error)
 	log    *slog.Logger
 
-	incarnations dc.Gate  // see [directory.allowsIncarnations]
-	greeter      *greeter // optional: knows whether the node was started from an old copy
+	incarnations dc.Gate      // see [directory.allowsIncarnations]
+	makeRoom     func() error // optional: see storage.Config.MakeRoom
+	greeter      *greeter     // optional: knows whether the node was started from an old copy
 
 	change sync.Mutex // one open, close or destroy at a time; taken before mu
 
@@ -170,7 +171,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 		}
 	}
 	if !kind.UsesReserve {
-		m.grow = func() error { return r.grow(g) }
+		m.grow = func() error { return r.grow(m) }
 	}
 	var err error
 	if err = r.openShard(m, rec); err != nil {

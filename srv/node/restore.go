@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -61,8 +60,8 @@ func (s Setup) BeginRestore() (*Restoring, error) {
 
 // Space returns the free bytes of the disk, and how many of them a node with this [Config.ReserveBytes] keeps free.
 func (r *Restoring) Space(reserveBytes uint64) (free, reserve uint64, err error) {
-	s, err := newSpace(r.stage, reserveBytes, slog.New(slog.DiscardHandler))
-	return s.free.Load(), s.limit(), err
+	d, err := measureDisk(r.stage, reserveBytes)
+	return d.free.bytes, d.reserve.bytes, err
 }
 
 func (r *Restoring) groupDir(g dc.GroupID) string {

@@ -257,8 +257,16 @@ func (n *Node) checkBlocks(ctx context.Context) {
 	}
 }
 
-// notices are this node's lines in `dcctl status`.
-func (n *Node) notices() (lines []string) {
+// notices are this node's lines in a status.
+func (n *Node) notices() []string {
+	if why := n.space.state.Load().shortage; why != "" {
+		return append(n.copyNotices(), why)
+	}
+	return n.copyNotices()
+}
+
+// copyNotices say that this node was started from an old copy, or a second time.
+func (n *Node) copyNotices() (lines []string) {
 	s := n.history.durable.Load()
 	if found := time.UnixMilli(s.FoundMs); len(s.Suspended) > 0 || time.Since(found).Abs() < noticeLife {
 		line := fmt.Sprintf("started from an old copy of its directory, as %s noticed at %s",

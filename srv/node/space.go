@@ -1,9 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,110 +25,271 @@ const (
 )
 
 const (
+	// The reserve of inodes is reservePercent of them, within these bounds, and of very few a quarter.
+	leastInodeReserve = 128
+	mostInodeReserve  = 1024
+	// descriptorReserve is how many more files the daemon must be able to open.
+	descriptorReserve = 16
+
+	// A full node has space again when this share of the reserve, at most maxMarginBytes, is free above it. Otherwise
+	// it would gain and lose leaderships with every file.
+	marginShare    = 16
+	maxMarginBytes = 64 * dc.MiB
+)
+
+var (
+	// working is what the ballast is released to keep free, at most half of the reserve.
+	working = amount{bytes: 16 * dc.MiB, inodes: 48}
+	// floor is where no entry is accepted any more, at most a quarter of the reserve.
+	floor = amount{bytes: 12 * dc.MiB, inodes: 8}
+	// least is where even accepted entries are not applied, at most an eighth of the reserve. It holds one memtable.
+	least = amount{bytes: 9 * dc.MiB}
+)
+
+const (
 	spaceEvery = time.Second
 	// spaceStale is how old a measurement may be that a write is admitted by: a disk takes a GiB in a second.
 	spaceStale = 10 * time.Millisecond
 )
 
-// space watches how much is free where the node keeps its data. Nothing is lost when a disk is full as long as writes are refused before: the
-// reserve is room for what is under way, for compaction, and for deleting. At the reserve, growth is refused; at half of it, everything.
+// An amount is space and inodes of a file system.
+type amount struct{ bytes, inodes uint64 }
+
+func (a amount) plus(b amount) amount { return amount{a.bytes + b.bytes, a.inodes + b.inodes} }
+
+// lacks tells whether a has less than b of either.
+func (a amount) lacks(b amount) bool { return a.bytes < b.bytes || a.inodes < b.inodes }
+
+// atMost limits a to a share of b.
+func (a amount) atMost(b amount, share uint64) amount {
+	return amount{min(a.bytes, b.bytes/share), min(a.inodes, b.inodes/share)}
+}
+
+// A disk is one measurement of the file system.
+type disk struct {
+	free, reserve amount
+	totalBytes    uint64
+	readOnly      bool
+}
+
+// measureDisk looks at the file system of dir. reserveBytes is zero for the default.
+func measureDisk(dir string, reserveBytes uint64) (disk, error) {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return disk{}, dc.Wrap(err, "measure free space", dir)
+	}
+	d := disk{totalBytes: st.Blocks * uint64(st.Bsize), readOnly: st.Flags&unix.ST_RDONLY != 0}
+	d.free = amount{st.Bavail * uint64(st.Bsize), st.Ffree}
+	d.reserve.bytes = cmp.Or(reserveBytes,
+		max(d.totalBytes/100*reservePercent, min(reserveLeast, d.totalBytes/reserveShare)))
+	// It is zero on file systems that have no fixed number of inodes, and report none.
+	d.reserve.inodes = max(min(st.Files/100*reservePercent, mostInodeReserve), min(leastInodeReserve, st.Files/reserveShare))
+	return d, nil
+}
+
+func (d disk) needsBallast() bool { return d.free.lacks(working.atMost(d.reserve, 2)) }
+
+func (d disk) exhausted() bool { return d.readOnly || d.free.lacks(floor.atMost(d.reserve, 4)) }
+
+// margin is what must be free for a full node to have space again.
+func (d disk) margin() amount {
+	return d.reserve.plus(amount{min(d.reserve.bytes/marginShare, maxMarginBytes), d.reserve.inodes / marginShare})
+}
+
+// shortage says what the disk lacks of an amount; empty if nothing.
+func (d disk) shortage(wanted amount) string {
+	switch {
+	case d.readOnly:
+		return "its disk is read-only"
+	case d.free.bytes < wanted.bytes:
+		return fmt.Sprintf("its disk is full: %d MiB are free, and the reserve is %d MiB",
+			d.free.bytes/dc.MiB, d.reserve.bytes/dc.MiB)
+	case d.free.inodes < wanted.inodes:
+		return fmt.Sprintf("its disk is out of inodes: %d are free, and the reserve is %d", d.free.inodes, d.reserve.inodes)
+	}
+	return ""
+}
+
+// descriptorShortage says why the process cannot open count more files; empty if it can.
+func descriptorShortage(count int) string {
+	for range count {
+		fd, err := unix.Open("/", unix.O_PATH|unix.O_CLOEXEC, 0)
+		switch {
+		case errors.Is(err, unix.ENFILE):
+			return "its machine is out of file descriptors (fs.file-max)"
+		case errors.Is(err, unix.EMFILE):
+			var limit unix.Rlimit
+			_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // it fails only for an unknown resource
+			return fmt.Sprintf("its daemon is out of file descriptors: the limit is %d", limit.Cur)
+		case err == nil:
+			defer unix.Close(fd)
+		}
+	}
+	return ""
+}
+
+// A spaceState is what follows from a measurement.
+type spaceState struct {
+	disk
+	shortage    string // why the node is full; empty if it is not
+	full        error  // the same, as dc.NoSpace
+	usableBytes uint64 // above the floor, with the ballast
+}
+
+// space watches what the node needs in order to write: space and inodes where it keeps its data, and descriptors. A
+// node that lacks any of them is full. It then uses its reserve only to delete and to keep order, in groups where too
+// few others have space. See docs/design/cluster.md#full-nodes.
 type space struct {
 	dir     string
+	name    string // of the node
 	reserve uint64 // bytes; 0: reservePercent
 	log     *slog.Logger
 
-	free, total atomic.Uint64
-	measured    atomic.Int64 // when, Unix nanoseconds
-	full        atomic.Bool
-	others      atomic.Pointer[[]uint64] // nodes that meta's leader says are full
+	state    atomic.Pointer[spaceState]
+	measured atomic.Int64             // when, Unix nanoseconds
+	others   atomic.Pointer[[]uint64] // nodes that meta's leader says are full
+
+	mu          sync.Mutex // one measurement at a time
+	ballast     *ballast
+	descriptors string // the last descriptorShortage
 }
 
-func newSpace(dir string, reserve uint64, log *slog.Logger) (*space, error) {
-	s := &space{dir: dir, reserve: reserve, log: log}
+func newSpace(dir, name string, reserve uint64, log *slog.Logger) (*space, error) {
+	s := &space{dir: dir, name: name, reserve: reserve, log: log, ballast: openBallast(dir)}
+	s.state.Store(&spaceState{})
 	return s, s.measure()
 }
 
+// measure looks at the disk, and releases ballast if hardly anything is free.
 func (s *space) measure() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.measured.Store(time.Now().UnixNano())
-	var st unix.Statfs_t
-	if err := unix.Statfs(s.dir, &st); err != nil {
-		return dc.Wrap(err, "measure free space", s.dir)
+	d, err := measureDisk(s.dir, s.reserve)
+	for err == nil && d.needsBallast() && s.ballast.release() {
+		d, err = measureDisk(s.dir, s.reserve)
 	}
-	free, total := st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize)
-	s.free.Store(free)
-	s.total.Store(total)
-	full := free < s.limit()
-	if s.full.Swap(full) != full {
-		if full {
-			s.log.Error("the disk has reached its reserve: writes are refused until something is deleted", "dir", s.dir, "free_bytes", free, "reserve_bytes", s.limit())
-		} else {
-			s.log.Info("the disk has free space again", "dir", s.dir, "free_bytes", free)
-		}
+	if err != nil {
+		return err
+	}
+	before, wanted := s.state.Load(), d.reserve
+	if before.full != nil {
+		wanted = d.margin()
+	}
+	now := &spaceState{disk: d, shortage: cmp.Or(d.shortage(wanted), s.descriptors)}
+	if now.shortage != "" {
+		now.full = dc.Errorf(dc.NoSpace, "write", s.name, "%s", now.shortage)
+	}
+	if !d.exhausted() {
+		now.usableBytes = d.free.bytes - floor.atMost(d.reserve, 4).bytes + s.ballast.bytes()
+	}
+	s.state.Store(now)
+	switch {
+	case now.full != nil && before.full == nil:
+		s.log.Error("this node is full: it leads, stores and starts nothing that others can",
+			"dir", s.dir, "why", now.shortage)
+	case now.full == nil && before.full != nil:
+		s.log.Info("this node has space again", "dir", s.dir, "free_bytes", d.free.bytes)
 	}
 	return nil
 }
 
-func (s *space) limit() uint64 {
-	if s.reserve != 0 {
-		return s.reserve
-	}
-	total := s.total.Load()
-	return max(total/100*reservePercent, min(reserveLeast, total/reserveShare))
-}
-
-// refresh measures again if the last measurement is too old to admit by.
-func (s *space) refresh() {
+// current gives a state that is recent enough to admit a write by.
+func (s *space) current() *spaceState {
 	last := s.measured.Load()
 	now := time.Now().UnixNano()
-	if now-last > int64(spaceStale) && s.measured.CompareAndSwap(last, now) {
+	if (now-last > int64(spaceStale) || now < last) && s.measured.CompareAndSwap(last, now) {
 		_ = s.measure() // watch reports what fails
 	}
+	return s.state.Load()
+}
+
+// makeRoom releases ballast if the disk needs that at this moment: another program can fill it with one call. It fails
+// if a write through a memory map might still find no space, which would kill the process.
+func (s *space) makeRoom() error {
+	if d, err := measureDisk(s.dir, s.reserve); err != nil || !d.needsBallast() || s.measure() != nil {
+		return nil // watch reports what fails
+	}
+	if d := s.state.Load(); d.free.lacks(least.atMost(d.reserve, 8)) {
+		return fmt.Errorf("%s: the reserve and the ballast are used up: %w", s.dir, unix.ENOSPC)
+	}
+	return nil
 }
 
 // sizes gives the free and total bytes as last measured.
-func (s *space) sizes() (free, total uint64) { return s.free.Load(), s.total.Load() }
+func (s *space) sizes() (free, total uint64) {
+	now := s.state.Load()
+	return now.free.bytes, now.totalBytes
+}
 
-// grow refuses a command that may make the state grow when this node has reached its reserve, or another that holds a replica and would have to
-// store it as well.
-func (s *space) grow(members []uint64) error {
-	s.refresh()
-	if s.full.Load() {
-		return dc.Errorf(dc.NoSpace, "write", s.dir, "%d MiB are free on this node's disk, its reserve is %d MiB: delete something, or add a node", s.free.Load()/dc.MiB, s.limit()/dc.MiB)
-	}
-	if others := s.others.Load(); others != nil {
-		for _, n := range members {
-			if _, full := slices.BinarySearch(*others, n); full {
-				return dc.Errorf(dc.NoSpace, "write", dc.NodeID(n).String(), "the disk of node %s, which holds a replica, has reached its reserve: delete something, or add a node", dc.NodeID(n))
-			}
-		}
+// checkReserve implements consensus.HostConfig.Reserve.
+func (s *space) checkReserve() (usableBytes uint64, err error) {
+	now := s.current()
+	return now.usableBytes, now.full
+}
+
+// check refuses every write when the reserve and the ballast are used up, or the disk is read-only.
+func (s *space) check() error {
+	if now := s.current(); now.exhausted() {
+		return now.full
 	}
 	return nil
 }
 
-// check refuses every command when half of the reserve is used up by those that were to make room.
-func (s *space) check() error {
-	s.refresh()
-	if s.free.Load() >= s.limit()/2 {
+// checkOthers refuses growth if one of the nodes is full.
+func (s *space) checkOthers(nodes []uint64) error {
+	others := s.others.Load()
+	if others == nil {
 		return nil
 	}
-	return dc.Errorf(dc.NoSpace, "write", s.dir, "%d MiB are free on this node's disk, half of its reserve: nothing can be written any more", s.free.Load()/dc.MiB)
+	for _, n := range nodes {
+		if _, full := slices.BinarySearch(*others, n); full {
+			return dc.Errorf(dc.NoSpace, "write", dc.NodeID(n).String(),
+				"the disk of node %s, which holds a replica, has reached its reserve: delete something, or finalize the upgrade",
+				dc.NodeID(n))
+		}
+	}
+	return nil
 }
 
 // hear notes which nodes are full; the list is sorted.
 func (s *space) hear(nodes []uint64) { s.others.Store(&nodes) }
 
-// watch measures until ctx ends.
+// watch measures, and restores the ballast, until ctx ends.
 func (s *space) watch(ctx context.Context) {
-	tick := time.NewTicker(spaceEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			if err := s.measure(); err != nil {
-				s.log.Warn("cannot measure the free space", "err", err)
-			}
+	look := func() {
+		s.mu.Lock()
+		if s.descriptors == "" {
+			s.descriptors = descriptorShortage(descriptorReserve)
+		} else {
+			s.descriptors = descriptorShortage(2 * descriptorReserve)
+		}
+		s.mu.Unlock()
+		if err := s.measure(); err != nil {
+			s.log.Warn("cannot measure the free space", "err", err)
+		}
+		for ctx.Err() == nil && s.addBallast() {
 		}
 	}
+	look()
+	every(ctx, spaceEvery, look)
+}
+
+// addBallast adds one piece, if one is missing and the node can spare it.
+func (s *space) addBallast() bool {
+	now := s.current()
+	piece := amount{bytes: min(now.reserve.bytes/ballastShare, maxBallastBytes) / ballastPieces, inodes: 1}
+	if now.full != nil || now.free.lacks(now.margin().plus(piece)) {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	added, err := s.ballast.add(piece.bytes)
+	if err != nil {
+		s.log.Debug("cannot add to the ballast", "err", err)
+	}
+	if added {
+		s.measured.Store(0)
+	}
+	return added
 }

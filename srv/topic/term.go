@@ -87,7 +87,13 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		untended: map[uint64]time.Time{}, couriers: map[dc.GroupID]*courier{}, dealers: map[uint64]map[string]*dealer{}, listeners: map[any]map[bell]bool{},
 	}
 	end := s.leaders.Begin(r.Group(), t) // from here on t hears of events; what was before is read by takeOver
-	t.chore(ctx, "take over", nil, t.takeOver)
+	t.chore(ctx, "take over", nil, func(ctx context.Context) (time.Duration, error) {
+		wait, err := t.takeOver(ctx)
+		if err != nil {
+			replica.StartFailed(r, err)
+		}
+		return wait, err
+	})
 	end()
 	t.mu.Lock()
 	t.ended = true

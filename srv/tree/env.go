@@ -126,10 +126,18 @@ type Feature struct {
 }
 
 // Disk is the state of a file system, in bytes.
-type Disk struct{ Free, Total, Reserve uint64 }
+type Disk struct {
+	Free, Total, Reserve uint64
+	// Shortage says why the node is full: it lacks space, inodes or descriptors, or the disk is read-only. It is empty
+	// for a healthy node.
+	Shortage string
+}
 
-// Check returns dc.NoSpace if writing that many bytes would reach into the reserve.
+// Check returns dc.NoSpace if writing that many bytes would reach into the reserve, or the node is full.
 func (d Disk) Check(bytes uint64) error {
+	if d.Shortage != "" {
+		return dc.Errorf(dc.NoSpace, "write", "", "this node is full, since %s", d.Shortage)
+	}
 	if d.Free >= d.Reserve && d.Free-d.Reserve >= bytes {
 		return nil
 	}

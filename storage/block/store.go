@@ -35,6 +35,8 @@ type Config struct {
 	MaxBytes int64
 	// ReserveBytes is left free on the disk. Default: 5% of it.
 	ReserveBytes int64
+	// Full, if set, tells whether to refuse new blocks whatever space is free. It must not block.
+	Full func() bool
 	// Compress tells whether blocks may be compressed now. Once one is, no version before 0.10.0 opens the store. Default: never.
 	Compress func() bool
 	// Fatal is called once when an fsync or the directory fails. Default: only log.
@@ -284,6 +286,9 @@ func diskKind(err error) dc.Kind {
 
 // freeLocked is how many bytes may still be written.
 func (s *Store) freeLocked() int64 {
+	if s.cfg.Full != nil && s.cfg.Full() {
+		return 0
+	}
 	if time.Since(s.freeAt) > spaceFresh {
 		var st unix.Statfs_t
 		if err := unix.Statfs(s.cfg.Dir, &st); err == nil {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"golang.org/x/sys/unix"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -241,37 +240,6 @@ func TestANodeComesBackElsewhere(t *testing.T) {
 	c.Kill(1) // only with node 2 at its new address is there a majority
 	c.put(t, 3, "a")
 	c.has(t, 2, "a")
-}
-
-func TestAFullNodeKeepsItsGroupsFromGrowing(t *testing.T) {
-	t.Parallel()
-	var st unix.Statfs_t
-	if err := unix.Statfs(t.TempDir(), &st); err != nil {
-		t.Fatal(err)
-	}
-	free := st.Bavail * uint64(st.Bsize)
-	started := 0
-	c := Start(t, 3, Configure(func(cfg *node.Config) {
-		if started++; started == 3 {
-			cfg.ReserveBytes = free + free/2 // reached, but not used up
-		}
-	}))
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	kv := client.NewKV(c.Client(1), c.Meta(1))
-	table, err := kv.CreateTable(ctx, "t", 0o755)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for {
-		_, err := kv.Load(ctx, table, []client.KVPair{{Key: "row", Value: []byte("x")}})
-		if errors.Is(err, dc.NoSpace) {
-			return
-		}
-		if err != nil || ctx.Err() != nil {
-			t.Fatalf("a row on a full node: %v, want no space", err)
-		}
-	}
 }
 
 func TestAJoinTokenAdmitsOneNodeOnceAndInTime(t *testing.T) {

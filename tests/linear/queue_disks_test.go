@@ -22,7 +22,8 @@ import (
 // disks are those of a cluster in this process.
 type disks struct {
 	t       *testing.T
-	mount   string // of the node that is full
+	mount   string // of the first node that is full
+	mounted bool
 	dirs    []string
 	full    bool         // the disk of the node that starts next
 	refused atomic.Int64 // requests of producers, for lack of room
@@ -41,7 +42,9 @@ func (d *disks) configure(cfg *node.Config) {
 		d.t.Fatal(err)
 	}
 	cfg.ReserveBytes = st.Bavail * uint64(st.Bsize) * 3 / 2 // reached, but not used up
-	cfg.NoMount, cfg.Mount = false, d.mount
+	if !d.mounted {
+		cfg.NoMount, cfg.Mount, d.mounted = false, d.mount, true
+	}
 }
 
 // A countedDoor tells disks of refusals.
@@ -58,10 +61,10 @@ func (c countedDoor) publish(ctx context.Context, items []Item) error {
 	return err
 }
 
-// fill has a node's disk at its reserve until the producers have met that, and a writer to another topic on its mount, and readers have gone on.
+// fill has most disks at their reserve until the producers have met that, and a writer to another topic on a mount, and readers have gone on.
 func (d *disks) fill(restart func(), other string, drained func() bool) {
 	d.t.Helper()
-	d.full = true
+	d.full, d.mounted = true, false
 	restart()
 	before := d.refused.Load()
 	await(d.t, "producers to be refused", func() bool { return d.refused.Load() > before+queueProducers })

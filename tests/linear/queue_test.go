@@ -180,7 +180,14 @@ func TestQueueThroughTheClient(t *testing.T) {
 	runQueue(t, at,
 		func() {
 			i := next()
-			disks.fill(func() { c.Stop(i); c.Restart(i); sit(i) }, "other", func() bool { return at(i).drained(t.Context()) })
+			restart := func() {
+				for _, n := range []int{i, 1 + i%3} {
+					c.Stop(n)
+					c.Restart(n)
+					sit(n)
+				}
+			}
+			disks.fill(restart, "other", func() bool { return at(i).drained(t.Context()) })
 		},
 		func() { c.Isolate(next()); time.Sleep(faultLasts); c.Heal() },
 		func() { i := next(); c.Cut(i, 1+i%3); time.Sleep(faultLasts); c.Heal() },

@@ -234,7 +234,8 @@ type Disk struct {
 	ReserveBytes  uint64                 `protobuf:"varint,5,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
 	MedianSyncUs  int64                  `protobuf:"varint,6,opt,name=median_sync_us,json=medianSyncUs,proto3" json:"median_sync_us,omitempty"`
 	LongestSyncUs int64                  `protobuf:"varint,7,opt,name=longest_sync_us,json=longestSyncUs,proto3" json:"longest_sync_us,omitempty"`
-	Error         string                 `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"` // of writing or syncing
+	Error         string                 `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"`       // of writing or syncing
+	Shortage      string                 `protobuf:"bytes,9,opt,name=shortage,proto3" json:"shortage,omitempty"` // why the daemon counts as full: it lacks space, inodes or descriptors, or the disk is read-only
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -325,6 +326,13 @@ func (x *Disk) GetError() string {
 	return ""
 }
 
+func (x *Disk) GetShortage() string {
+	if x != nil {
+		return x.Shortage
+	}
+	return ""
+}
+
 type Unreachable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -409,7 +417,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x05peers\x18\f \x01(\rR\x05peers\x12;\n" +
 	"\vunreachable\x18\r \x03(\v2\x19.dc.doctor.v1.UnreachableR\vunreachable\x12\x1a\n" +
 	"\bcontains\x18\x0e \x01(\bR\bcontains\x12)\n" +
-	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\"\xfe\x01\n" +
+	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\"\x9a\x02\n" +
 	"\x04Disk\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x1b\n" +
 	"\tin_memory\x18\x02 \x01(\bR\binMemory\x12\x1d\n" +
@@ -420,7 +428,8 @@ const file_doctor_proto_rawDesc = "" +
 	"\rreserve_bytes\x18\x05 \x01(\x04R\freserveBytes\x12$\n" +
 	"\x0emedian_sync_us\x18\x06 \x01(\x03R\fmedianSyncUs\x12&\n" +
 	"\x0flongest_sync_us\x18\a \x01(\x03R\rlongestSyncUs\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"S\n" +
+	"\x05error\x18\b \x01(\tR\x05error\x12\x1a\n" +
+	"\bshortage\x18\t \x01(\tR\bshortage\"S\n" +
 	"\vUnreachable\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +

@@ -79,6 +79,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	facts := <-measured
 	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
+	facts.Disk.Shortage = env.Disk().Shortage
 	if env.NoMount {
 		facts.FuseProblem = ""
 	}

@@ -47,6 +47,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	store, err := block.Open(block.Config{
 		Dir: BlocksDir(env.Dir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
 		ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
+		Full:     func() bool { return env.Disk().Shortage != "" },
 		Compress: func() bool { return env.VersionsKnown() && mayCompress() == nil },
 	})
 	if err != nil {

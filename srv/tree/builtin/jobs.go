@@ -128,6 +128,9 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 		Offer: func() *work.Node {
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)
+			if env.Disk().Shortage != "" {
+				o.Capacity[work.Slots] = 0 // unlike a drain, this leaves running tasks alone
+			}
 			o.Boot = b.tasks.Boot()
 			maps.Copy(o.Labels, b.tasks.Labels())
 			if o.Labels["role"] == "" && !env.Worker { // a leader of 0.11 does not add it, and its record stays
