@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -49,4 +51,31 @@ func TestFinalizeOpensTheGateOnAllNodesForGood(t *testing.T) {
 	if err := gate(2); err != nil {
 		t.Errorf("without a quorum: %v", err)
 	}
+}
+
+func TestAClusterOf012KeepsItsFeaturesAndIsFinalizedWithItsWorkers(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 1, Format012())
+	worker := c.AddWorker() // a feature of 0.12
+	check := func(want string) {
+		t.Helper()
+		for _, i := range []int{1, worker} {
+			if err := client.NewLock(c.Client(i)).CheckRowLocks(); err != nil {
+				t.Errorf("the gate of 0.12 on node %d: %v", i, err)
+			}
+			if got, err := os.ReadFile(filepath.Join(c.nodes[i-1].dir, "format")); string(got) != want {
+				t.Errorf("the format of node %d is %q (%v), want %q", i, got, err, want)
+			}
+		}
+	}
+	check("0.12.0\n")
+	for deadline := time.Now().Add(patience); ; time.Sleep(50 * time.Millisecond) {
+		reply, err := c.Meta(1).Finalize(t.Context())
+		if err == nil && len(reply.NotTold) == 0 {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatalf("finalize: %v, %v", reply, err)
+		}
+	}
+	check("0.13.0\n")
 }

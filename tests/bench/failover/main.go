@@ -162,7 +162,7 @@ func (c *cluster) measure(ctx context.Context, f fault) error {
 		return err
 	}
 	c.took[f] = append(c.took[f], time.Since(*failed.Load()))
-	// A frozen leader is killed too. Repeated freezes would otherwise differ in what it does when it wakes.
+	// A frozen leader is killed too, so that all rounds begin alike.
 	_, _ = c.dcctl(ctx, "local", "kill", "1") // it fails if the node is dead already
 	return until(ctx, func() error { _, err := c.dcctl(ctx, "local", "start", "1"); return err })
 }
