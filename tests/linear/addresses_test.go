@@ -22,7 +22,7 @@ type lab struct{ *site }
 func newLab(t *testing.T) lab {
 	l := lab{newSite(t)}
 	for node := 1; node <= 3; node++ {
-		l.nets[node].sh("mkdir -p %s", l.path(node, "dc"))
+		l.nets[node].Sh("mkdir -p %s", l.path(node, "dc"))
 	}
 	l.name(1, 2, 3)
 	return l
@@ -48,7 +48,7 @@ func (l lab) name(numbers ...int) {
 func (l lab) dcd(node int, args string) *exec.Cmd {
 	script := fmt.Sprintf("hostname host%d; mount --bind %s /etc/hosts; mount --bind /dev/null /etc/resolv.conf; "+
 		"exec %s/dcd %s --dir %s", node, l.path(node, "hosts"), l.dir, args, l.path(node, "state"))
-	return l.nets[node].command("unshare", "--mount", "--uts", "sh", "-ec", script)
+	return l.nets[node].Command("unshare", "--mount", "--uts", "sh", "-ec", script)
 }
 
 // says runs a command of dcd that must end with this status and print these texts.
@@ -101,7 +101,7 @@ func (l lab) taskAddress(node int) string {
 
 // renumber replaces a machine's address. Packets for the old one are lost.
 func (l lab) renumber(node int, prefix string) {
-	l.nets[node].sh("ip address flush dev eth0 scope global; ip address add %s dev eth0", prefix)
+	l.nets[node].Sh("ip address flush dev eth0 scope global; ip address add %s dev eth0", prefix)
 }
 
 // awaitAddresses waits until the nodes are up at these addresses, and no link between them fails.
@@ -140,9 +140,9 @@ func TestAddressesBetweenMachines(t *testing.T) {
 	l.says(2, join+" --advertise nowhere:7770", 1, "cannot reach this node at nowhere:7770", "lookup")
 	l.says(2, join+" --advertise 10.77.0.99:7770", 1, "cannot reach this node at 10.77.0.99:7770", "firewall")
 	l.says(2, join+" --advertise host2:7770", 0, "host2:7770")
-	l.nets[3].sh("ip link add name other up type bridge; ip address add 10.1.0.3/24 dev other")
+	l.nets[3].Sh("ip link add name other up type bridge; ip address add 10.1.0.3/24 dev other")
 	l.says(3, join, 0, "10.77.0.3:7770")
-	l.nets[3].sh("ip link delete other")
+	l.nets[3].Sh("ip link delete other")
 	stop[2], stop[3] = l.run(2, ""), l.run(3, "")
 	l.awaitAddresses("10.77.0.1:7770", "host2:7770", "10.77.0.3:7770")
 	if got := l.taskAddress(2); got != "10.77.0.2" {

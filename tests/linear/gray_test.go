@@ -65,9 +65,9 @@ func (p processDoor) take(ctx context.Context) (Item, int, func(string) error) {
 
 // firewall adds a rule to the input or output of a node, and returns how to remove it.
 func (s *site) firewall(node int, hook, rule string) (heal func()) {
-	s.nets[node].sh(`nft 'add table inet gray; add chain inet gray c { type filter hook %s priority 0; }; %s'`,
+	s.nets[node].Sh(`nft 'add table inet gray; add chain inet gray c { type filter hook %s priority 0; }; %s'`,
 		hook, "add rule inet gray c "+rule)
-	return func() { s.nets[node].sh("nft delete table inet gray") }
+	return func() { s.nets[node].Sh("nft delete table inet gray") }
 }
 
 // starve lets a daemon run for a tenth of the time, in pauses that are too short for an election.

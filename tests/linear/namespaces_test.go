@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,50 +16,18 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"missingos/srv/dcpb"
+	"missingos/tests/internal/netns"
 )
-
-// A namespace is a network namespace without a name. It ends with its last process.
-type namespace struct {
-	t   *testing.T
-	pid string
-}
-
-func newNamespace(t *testing.T) namespace {
-	holder := exec.Command("cat")
-	holder.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
-	input, err := holder.StdinPipe()
-	if err == nil {
-		err = holder.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = input.Close(); _ = holder.Wait() })
-	return namespace{t, strconv.Itoa(holder.Process.Pid)}
-}
-
-func (ns namespace) command(args ...string) *exec.Cmd {
-	return exec.Command("nsenter", append([]string{"--target", ns.pid, "--net"}, args...)...)
-}
-
-// sh runs a script inside the namespace.
-func (ns namespace) sh(format string, args ...any) {
-	ns.t.Helper()
-	script := fmt.Sprintf(format, args...)
-	if out, err := ns.command("sh", "-ec", "PATH=$PATH:/usr/sbin:/sbin; "+script).CombinedOutput(); err != nil {
-		ns.t.Fatalf("%s: %v\n%s", script, err, out)
-	}
-}
 
 // A site is three daemons, each in a network namespace of its own, joined by a bridge in a fourth.
 type site struct {
 	t       *testing.T
 	dir     string
-	nets    [4]namespace // by node; the bridge is in the first
+	nets    []netns.Namespace // by node; the bridge is in the first
 	daemons [4]*os.Process
 }
 
-func address(node int) string { return fmt.Sprint("10.77.0.", node) }
+func address(node int) string { return netns.Address(node) }
 
 func (s *site) path(node int, names ...string) string {
 	return filepath.Join(s.dir, fmt.Sprint("n", node), filepath.Join(names...))
@@ -95,15 +62,7 @@ func newSite(t *testing.T) *site {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
-	s := &site{t: t, dir: dir}
-	s.nets[0] = newNamespace(t)
-	s.nets[0].sh("ip link add name hub up type bridge")
-	for node := 1; node <= 3; node++ {
-		s.nets[node] = newNamespace(t)
-		s.nets[0].sh("ip link add name port%d up master hub type veth peer name eth0 netns %s", node, s.nets[node].pid)
-		s.nets[node].sh("ip link set lo up; ip address add %s/24 dev eth0; ip link set eth0 up", address(node))
-	}
-	return s
+	return &site{t: t, dir: dir, nets: netns.Bridge(t, 3)}
 }
 
 func (s *site) startNode(node int) {
@@ -115,14 +74,14 @@ func (s *site) startNode(node int) {
 			return exit == 0
 		})
 	}
-	s.nets[node].sh("mkdir -p %[1]s; %s/dcd %s --dir %s --listen %s:7770 --name n%d --mount %[1]s",
+	s.nets[node].Sh("mkdir -p %[1]s; %s/dcd %s --dir %s --listen %s:7770 --name n%d --mount %[1]s",
 		s.path(node, "dc"), s.dir, create, s.path(node, "state"), address(node), node)
 	log, err := os.Create(s.path(node, "log"))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	defer log.Close()
-	daemon := s.nets[node].command(s.dir+"/dcd", "run", "--dir", s.path(node, "state"))
+	daemon := s.nets[node].Command(s.dir+"/dcd", "run", "--dir", s.path(node, "state"))
 	daemon.Stderr = log
 	if err := daemon.Start(); err != nil {
 		s.t.Fatal(err)
