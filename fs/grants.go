@@ -47,6 +47,40 @@ type grants struct {
 	mu       sync.Mutex
 	writable map[uint64]uint64 // look-ups that the kernel has not forgotten, of the nodes that were reached through a grant for writing
 	readDirs map[uint64]uint64 // the same, of directories in /dc/data that were reached only through other grants
+
+	// Set by afterCrash.
+	refused  func()
+	readable map[uint64]uint64 // the same, of all nodes that were reached through a read-only grant since
+}
+
+// afterCrash is for a task whose table of writable nodes was lost. A directory that it was in, or had open, is then
+// read-only for good, so refused is called when a change is refused for that reason alone.
+func (g *grants) afterCrash(refused func()) { g.refused, g.readable = refused, map[uint64]uint64{} }
+
+// noteReadable records the outcome of a lookup in dir, or of a grant if dir is 0, that was not writable.
+func (g *grants) noteReadable(dir uint64, out *fuse.EntryOut, st fuse.Status) fuse.Status {
+	if g.readable == nil || st != fuse.OK {
+		return st
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.writable[out.NodeId] == 0 && (dir == 0 || g.readable[dir] > 0) {
+		g.readable[out.NodeId]++
+	}
+	return st
+}
+
+// refuse answers a change of nodes that may not all be changed.
+func (g *grants) refuse(nodes ...uint64) fuse.Status {
+	g.mu.Lock()
+	unknown := g.readable != nil && slices.ContainsFunc(nodes, func(id uint64) bool {
+		return id != synth.RootID && id&synth.IDBit == 0 && g.writable[id] == 0 && g.readable[id] == 0
+	})
+	g.mu.Unlock()
+	if unknown {
+		g.refused()
+	}
+	return fuse.EROFS
 }
 
 func newGrants(d *dispatch, g *synth.Guest, writable map[uint64]uint64) *grants {
@@ -62,9 +96,9 @@ func (g *grants) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 	case name == "." || name == "..":
 		return fuse.ENOENT
 	case !onWay:
-		return g.learn(g.may(h.NodeId), out, g.dispatch.Lookup(cancel, h, name, out))
+		return g.noteReadable(h.NodeId, out, g.learn(g.may(h.NodeId), out, g.dispatch.Lookup(cancel, h, name, out)))
 	case granted:
-		return g.learn(writable, out, g.walk(cancel, *h, prefix+name, out))
+		return g.noteReadable(0, out, g.learn(writable, out, g.walk(cancel, *h, prefix+name, out)))
 	}
 	return g.synth.Lookup(cancel, h, name, out)
 }
@@ -134,7 +168,10 @@ func (g *grants) Forget(id, n uint64) {
 	g.dispatch.Forget(id, n)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, lookups := range [...]map[uint64]uint64{g.writable, g.readDirs} {
+	for _, lookups := range [...]map[uint64]uint64{g.writable, g.readDirs, g.readable} {
+		if lookups == nil {
+			continue
+		}
 		if lookups[id] -= min(n, lookups[id]); lookups[id] == 0 {
 			delete(lookups, id)
 		}
@@ -150,7 +187,7 @@ func (g *grants) may(nodes ...uint64) bool {
 // change does a call if all nodes may be changed. out is the node that it makes, or nil.
 func (g *grants) change(out *fuse.EntryOut, call func() fuse.Status, nodes ...uint64) fuse.Status {
 	if !g.may(nodes...) {
-		return fuse.EROFS
+		return g.refuse(nodes...)
 	}
 	if out == nil {
 		return call()
@@ -165,7 +202,7 @@ func (g *grants) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 	key := g.synth.Key(in.NodeId)
 	consumes := strings.HasPrefix(key, "topics/") && slices.Contains(consumerFiles, path.Base(key))
 	if (consumes || in.Flags&(unix.O_ACCMODE|unix.O_TRUNC) != unix.O_RDONLY) && !g.may(in.NodeId) {
-		return fuse.EROFS
+		return g.refuse(in.NodeId)
 	}
 	return g.dispatch.Open(cancel, in, out)
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -13,6 +14,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
+	"missingos/srv/dc/work"
 )
 
 // A legacy is what a daemon leaves to the next of a task's connection.
@@ -28,11 +30,20 @@ type kernelCacher interface {
 	AwaitExpiry()
 }
 
+// A taskServer knows which task it serves, and ends one that has lost something. datafs.FS is one, and describes the
+// methods.
+type taskServer interface {
+	BeginTask(a *work.Attempt, adopted, handedOver bool)
+	SetLease(deadline time.Duration)
+	LoseDescriptor()
+}
+
 // Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/jobs.md#shims). left is what Close gave in an earlier daemon,
 // if anything. tie is called with true before the task gets its first lock, and with false when it has closed all files that it has locked.
 func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) error) (*Served, error) {
 	var state legacy
-	if json.Unmarshal(left, &state) != nil {
+	handedOver := json.Unmarshal(left, &state) == nil
+	if !handedOver {
 		state = legacy{Writable: map[uint64]uint64{}, Crashed: true}
 	}
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
@@ -50,8 +61,19 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		d.data, leave = m.cfg.DataGuest(door, state.Handles)
 	}
 	var tree fuse.RawFileSystem = d
+	task, _ := d.data.(taskServer)
+	if task != nil {
+		task.BeginTask(g.Attempt, g.Adopted, handedOver)
+	}
 	if len(g.Grants) > 0 {
-		tree = newGrants(d, g, state.Writable)
+		granted := newGrants(d, g, state.Writable)
+		if task != nil && g.Adopted && state.Crashed {
+			granted.afterCrash(task.LoseDescriptor)
+		}
+		tree = granted
+	}
+	if task != nil && g.Adopted {
+		tree = &deadHandles{RawFileSystem: tree, dispatch: d, below: m.firstHandle, used: task.LoseDescriptor}
 	}
 	if g.RootID != 0 {
 		tree = &idMap{tree, g.RootID}
@@ -64,7 +86,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	s := &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced)}
+	s := &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced), task}
 	c.start(func(inherited bool) {
 		s.state.Crashed = inherited && state.Crashed
 		if data, ok := d.data.(kernelCacher); ok {
@@ -84,6 +106,21 @@ type Served struct {
 	state      legacy
 	tracer     *tracer
 	unlist     func()
+	task       taskServer // nil without /dc/data
+}
+
+// SetAttempt says which attempt of a task uses the tree from now on. Nil, also after Close, says that it has ended.
+func (s *Served) SetAttempt(a *work.Attempt) {
+	if s.task != nil {
+		s.task.BeginTask(a, false, false)
+	}
+}
+
+// SetLease says until when that task may change files, as a time since boot.
+func (s *Served) SetLease(deadline time.Duration) {
+	if s.task != nil {
+		s.task.SetLease(deadline)
+	}
 }
 
 // SetTask says whose trace the following operations belong to. Tasks of one job may use a tree one after the other.

@@ -80,6 +80,8 @@ type Mounted struct {
 	views  views
 	log    *slog.Logger
 	done   chan struct{} // closed when the last request has been served
+
+	firstHandle uint64 // lower numbers were given out by an earlier daemon
 }
 
 // Mount attaches the tree and returns when it can be used. A mount that a killed daemon left behind is cleared away; a
@@ -112,6 +114,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		log.Warn("child processes inherit the mount's descriptor", "err", err)
 	}
 	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, dog: dog, log: log, done: make(chan struct{})}
+	m.firstHandle = synth.FirstNumber()
 	m.views.add(tree, traced)
 	go m.serve()
 	if err := server.WaitMount(); err != nil {

@@ -145,6 +145,9 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	if set.Size != nil && *set.Size == 0 {
+		f.losses.forget(ino)
+	}
 	if n != nil && set.Size != nil {
 		n.twins.zeroed(f, *set.Size, file.MaxFileBytes)
 	}

@@ -28,6 +28,7 @@ type dirHandle struct {
 	root    bool // it is the root directory, live or in a snapshot
 	by      *opener
 	listing *listing // nil: the handle bypasses the kernel's cache
+	revived bool     // an earlier daemon has opened it, and may have let it fill that cache
 
 	mu        sync.Mutex
 	positions positions
@@ -80,7 +81,9 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	f.mu.Lock()
 	d := f.dirs[in.Fh]
 	f.mu.Unlock()
-	if d == nil {
+	if d == nil && f.guest && in.Offset == 0 {
+		return f.reopenDir(cancel, in, out)
+	} else if d == nil {
 		return fuse.EBADF
 	}
 	ctx, stop, err := f.beginOn(d.by, cancel, &in.InHeader)
@@ -91,10 +94,25 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
-	if st == fuse.OK && d.listing != nil && len(out.Bytes()) == 0 && !f.kernel.completeListing(d) {
+	if st == fuse.OK && len(out.Bytes()) == 0 && (d.revived || d.listing != nil && !f.kernel.completeListing(d)) {
 		endUncached(out)
 	}
 	return st
+}
+
+// reopenDir begins a listing on a handle that an earlier daemon gave out. The kernel sends one READDIR at a time for
+// it.
+func (f *FS) reopenDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	var opened fuse.OpenOut
+	if st := f.OpenDir(cancel, &fuse.OpenIn{InHeader: in.InHeader}, &opened); st != fuse.OK {
+		return st
+	}
+	f.mu.Lock()
+	f.dirs[in.Fh] = f.dirs[opened.Fh]
+	f.dirs[in.Fh].revived = true
+	delete(f.dirs, opened.Fh)
+	f.mu.Unlock()
+	return f.ReadDir(cancel, in, out)
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.

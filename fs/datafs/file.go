@@ -8,6 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/marks"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -30,6 +31,19 @@ type handle struct {
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
 	locker   synth.LockingThread
+
+	drops       int        // of the inode, as of its open or last fsync; under inode.mu
+	lossesAdded uint64     // losses.added at its open
+	fenced      *task      // that counts it as having a fence; under FS.mu
+	mappable    marks.Slot // see losses.markMappable
+}
+
+// task gives the task whose connection the handle belongs to, or nil.
+func (h *handle) task() *task {
+	if h.view == nil {
+		return nil
+	}
+	return h.view.task.Load()
 }
 
 // condition is what the handle's writes are conditioned on.
@@ -66,10 +80,16 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 	if err != nil {
 		return err
 	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	for _, h := range mine {
+		if h.fenced == nil {
+			h.fenced = h.task()
+			err = cmp.Or(err, h.fenced.countFenced(1))
+		}
 		h.fence.Store(&fence)
 	}
-	return nil
+	return err
 }
 
 // access gives the bits of access(2) that an open with flags needs.
@@ -191,9 +211,7 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	if out.Fh = f.last << 1; h.writable {
-		out.Fh |= writeBit
-	}
+	out.Fh = f.last<<1 | handleBits(flags)
 	f.handles[out.Fh] = h
 	return h
 }
@@ -205,6 +223,12 @@ func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
 	}
 	h.view, h.by, h.claims = f, by, f.claimsFor(flags)
 	h.losses = h.inode.lossesSoFar()
+	h.inode.mu.Lock()
+	h.drops, h.lossesAdded = h.inode.drops, f.losses.added.Load()
+	h.inode.mu.Unlock()
+	if !f.guest && flags&unix.O_ACCMODE == unix.O_RDWR {
+		h.mappable = f.losses.markMappable(mappableFile{h.inode.ino, h.opener})
+	}
 	h.appends = h.writable && flags&unix.O_APPEND != 0
 	if f.guest && h.writable {
 		h.inode.bypassed.Store(true)
@@ -275,8 +299,10 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 	}
 	if err != nil {
 		f.Release(nil, &fuse.ReleaseIn{InHeader: in.InHeader, Fh: out.Fh})
+		return a, err
 	}
-	return a, err
+	f.losses.forget(a.Ino)
+	return a, nil
 }
 
 func (f *FS) handle(fh uint64) *handle {
@@ -297,6 +323,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 		return nil, f.status(ctx, err)
 	}
 	if _, err := h.guard(ctx); err != nil {
+		return nil, f.status(ctx, err)
+	}
+	if err := h.checkRead(); err != nil {
 		return nil, f.status(ctx, err)
 	}
 	// Only reads that bypass the kernel's cache name their lock owner. Nobody can change a program that is running.
@@ -324,6 +353,14 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 
 // Write implements fuse.RawFileSystem.
 func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+	n, st := f.write(cancel, in, data)
+	if in.WriteFlags&fuse.WRITE_CACHE != 0 && int(n) < len(data) {
+		f.losePages(file.Ino(in.NodeId))
+	}
+	return n, st
+}
+
+func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
 		return 0, st
@@ -346,7 +383,7 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return 0, f.status(ctx, err)
 	}
 	if h.sync || in.Flags&unix.O_DSYNC != 0 {
-		if err := h.told(ctx, h.inode.sync(ctx)); err != nil {
+		if err := h.fsync(ctx); err != nil {
 			return 0, f.status(ctx, err)
 		}
 	}
@@ -384,7 +421,7 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 
 // Flush implements fuse.RawFileSystem: a descriptor is closed, and what was written becomes visible on every node.
 func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
+	h, st := f.closing(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
 		return st
 	}
@@ -410,7 +447,7 @@ func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
-	return f.status(ctx, h.told(ctx, h.inode.sync(ctx)))
+	return f.status(ctx, h.fsync(ctx))
 }
 
 // Release implements fuse.RawFileSystem.
@@ -418,10 +455,14 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.mu.Lock()
 	h := f.handles[in.Fh]
 	delete(f.handles, in.Fh)
+	if h != nil {
+		_ = h.fenced.countFenced(-1) // a mark too many is safe
+	}
 	f.mu.Unlock()
 	if h == nil {
 		return
 	}
+	defer f.losses.unmarkMappable(h.mappable)
 	n := h.inode
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
@@ -436,7 +477,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		synth.Report(ctx, err)
 		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
 	}
-	_, _ = h.guard(ctx) // a loss that nobody has heard of is not left for who opens the file next
+	_, _ = h.checkLocks(ctx) // a loss that nobody has heard of is not left for who opens the file next
 	n.unuse(h)
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
@@ -444,6 +485,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	nameless := n.nameless
 	n.mu.Unlock()
 	if last && nameless {
+		f.losses.forget(n.ino)
 		f.report(ctx)
 	}
 }

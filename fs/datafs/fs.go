@@ -55,6 +55,7 @@ type FS struct {
 	guest  bool
 	keeps  atomic.Bool // its kernel is made promises
 	kernel *kernelCache
+	task   atomic.Pointer[task] // see BeginTask
 
 	snapshots *snapshotFS
 
@@ -75,6 +76,7 @@ type shared struct {
 	firstOpen  chan struct{} // wakes tendClaims
 	writeback  Writeback     // nil: the service has none
 	deferred   deferredFiles
+	losses     *losses
 	twinBytes  atomic.Int64
 	pages      pageDropper
 	walker     pathWalker
@@ -109,7 +111,7 @@ func New(cfg Config) *FS {
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
-	f.firstOpen = make(chan struct{}, 1)
+	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
 	f.started = time.Now()
@@ -134,7 +136,9 @@ func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
 	f.kernels.remove(f.kernel)
+	defer f.losses.table.Close()
 	defer f.blocks.close()
+	f.losses.dismissOpen()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
 
@@ -210,6 +214,7 @@ func (f *FS) reportOpens(ctx context.Context) {
 			return
 		case <-tick.C:
 			f.report(ctx)
+			f.losses.sweep(ctx, f.cfg.Service)
 		}
 	}
 }
@@ -251,6 +256,9 @@ func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.keeps.Load() {
 		f.kernel.heard(h)
 		ctx = context.WithValue(ctx, byKernel{}, f.kernel)
+	}
+	if t := f.task.Load(); t != nil {
+		ctx = file.WithAuthor(ctx, t)
 	}
 	return f.withGroups(ctx)
 }

@@ -12,8 +12,42 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// writeBit is set in the number of a handle that can write, so that it can be told of an earlier daemon's too.
-const writeBit = 1
+// The number of a handle that can write says how it was opened, so that the next daemon can open it again.
+const (
+	writeBit = 1
+	flagsBit = 1 << 62 // the following bits are valid; 0.12 did not set them
+	readBit  = 1 << 61
+	syncBit  = 1 << 60
+)
+
+func handleBits(flags uint32) uint64 {
+	if flags&unix.O_ACCMODE == unix.O_RDONLY {
+		return 0
+	}
+	bits := uint64(writeBit | flagsBit)
+	if flags&unix.O_ACCMODE == unix.O_RDWR {
+		bits |= readBit
+	}
+	if flags&unix.O_DSYNC != 0 {
+		bits |= syncBit
+	}
+	return bits
+}
+
+// earlierFlags gives the flags of a handle that an earlier daemon gave out, unless what it wrote may be lost.
+func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
+	if flags, safe = f.inherited[fh]; safe || fh&writeBit == 0 {
+		return flags, true
+	}
+	if flags = unix.O_WRONLY; fh&readBit != 0 {
+		flags = unix.O_RDWR
+	}
+	if fh&syncBit != 0 {
+		flags |= unix.O_DSYNC
+	}
+	t := f.task.Load()
+	return flags, fh&flagsBit != 0 && t != nil && t.survivor
+}
 
 // Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
 // of its own (see Attach), whose pages the descriptors of files bypass. left is what leave gave in an earlier daemon.
@@ -41,21 +75,36 @@ func (f *FS) leave() map[uint64]uint32 {
 	defer cancel()
 	left := map[uint64]uint32{}
 	maps.Copy(left, f.inherited)
+	safe := true
 	for fh, h := range f.handles {
 		ctx, _ := h.inode.asUser(ctx)
-		if h.writable && h.told(ctx, h.inode.sync(ctx)) == nil && h.condition().IsZero() {
+		h.fenced = nil // the next daemon must learn of it
+		if h.writable && h.told(ctx, h.inode.sync(ctx)) != nil {
+			safe = false
+		} else if h.writable && h.condition().IsZero() {
 			left[fh] = h.flags
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	}
+	f.task.Load().park(safe)
 	for fh := range f.dirs {
 		f.ReleaseDir(&fuse.ReleaseIn{Fh: fh})
 	}
 	return left
 }
 
-// opened finds the handle of a file. One that an earlier daemon gave out is opened again, unless what it wrote may be lost.
+// opened finds the handle of a file, as closing does. A task whose handle is gone for good is ended.
 func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
+	h, st := f.closing(in, node, fh)
+	if st == staleStatus {
+		f.LoseDescriptor()
+	}
+	return h, st
+}
+
+// closing finds the handle of a file. One that an earlier daemon gave out is opened again, unless what it wrote may be
+// lost, which ends the task.
+func (f *FS) closing(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	if h := f.handle(fh); h != nil {
 		return h, fuse.OK
 	}
@@ -69,8 +118,9 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	}
 	ctx, stop := f.context(nil, in, dc.OpTimeout)
 	defer stop()
-	flags, safe := f.inherited[fh]
-	if !safe && fh&writeBit != 0 {
+	flags, safe := f.earlierFlags(fh)
+	if !safe {
+		f.task.Load().end(lostUnknown)
 		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(),
 			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again"))
 	}

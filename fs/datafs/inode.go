@@ -1,7 +1,9 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,12 +23,18 @@ const (
 	maxDirty      = 256 * dc.MiB // of all files of the mount; beyond it every writer publishes its own
 )
 
+var (
+	errClosed  = errors.New("they could not be published by the time the file was closed")
+	errForfeit = dc.Errorf(dc.Stale, "", "", "this node lost its locks on the file or its delegation")
+)
+
 // An inode is a file that is open on this node.
 type inode struct {
 	fs   *FS
 	ino  file.Ino
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
+	gone chan struct{} // made at the last release, under fs.mu, and closed when that is done
 
 	readers readers
 	twins   twins
@@ -36,6 +44,7 @@ type inode struct {
 	taking   sync.Mutex    // held from the preparation of a write until it is buffered
 
 	inodeClaims
+	inodeWriters
 
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
@@ -83,6 +92,11 @@ type inode struct {
 func (f *FS) acquire(c *file.Content) *inode {
 	f.mu.Lock()
 	n := f.inodes[c.Attr.Ino]
+	for ; n != nil && n.refs == 0; n = f.inodes[c.Attr.Ino] { // a loss must be noted before the next fsync
+		f.mu.Unlock()
+		<-n.gone
+		f.mu.Lock()
+	}
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), dropTurn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
@@ -104,20 +118,25 @@ func (f *FS) release(n *inode) (last bool) {
 	f.mu.Lock()
 	n.refs--
 	if last = n.refs == 0; last {
-		delete(f.inodes, n.ino)
+		n.gone = make(chan struct{})
 	}
 	f.mu.Unlock()
-	if last {
-		n.forgetTwins(func(pageKey, *twin) bool { return true })
+	if !last {
+		return false
 	}
-	if last && n.dirtySince(0) {
+	n.forgetTwins(func(pageKey, *twin) bool { return true })
+	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
-		defer n.end()
 		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.dropLocked()
+		n.dropLocked(cmp.Or(n.refusal, errClosed))
+		n.mu.Unlock()
+		n.end()
 	}
-	return last
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.inodes, n.ino)
+	close(n.gone)
+	return true
 }
 
 // stir comes before a write or a lock: from then on, while the file is open here, the kernel asks for its attributes each time.
@@ -129,7 +148,8 @@ func (n *inode) stir() {
 }
 
 // dropLocked gives up what is not published. The caller has the turn.
-func (n *inode) dropLocked() {
+func (n *inode) dropLocked(cause error) {
+	n.noteDropLocked(cause)
 	n.dirty, n.flushing, n.tail, n.flushingTail = buffer{}, buffer{}, nil, nil
 	n.forfeit = false
 	n.accountLocked()
@@ -231,7 +251,9 @@ func (n *inode) accountLocked() {
 	if (now == 0) != (n.counted == 0) {
 		n.fs.deferred.note(n, now > 0)
 	}
-	n.counted = now
+	if n.counted = now; now == 0 {
+		n.unmarkLocked(n.writes)
+	}
 }
 
 // takeLost gives the error of lost data that was written under f, once. But a fence that was refused is refused for ever, and told to everybody under it:
@@ -290,6 +312,9 @@ func (n *inode) writeFrom(
 		if err != nil {
 			return err
 		}
+		if _, err := h.task().Lease(); err != nil {
+			return err
+		}
 		if err := n.expectWrite(guarded, fence); err != nil {
 			return err
 		}
@@ -314,7 +339,7 @@ func (n *inode) writeFrom(
 			return err
 		}
 	}
-	if n.fs.dirtyBytes.Load() > maxDirty {
+	if n.fs.dirtyBytes.Load() > maxDirty || n.unmarked() {
 		return n.flush(ctx)
 	}
 	return nil
@@ -368,6 +393,9 @@ func (n *inode) take(
 		n.order.baseAttr, n.order.baseContent = n.last, n.content
 	}
 	n.mtime, n.writer, n.writtenBy, n.fence = now.UnixNano(), who, h.by, fence
+	if h.view != nil { // the daemon's own writes are acknowledged only when they are published
+		n.markLocked(h.task())
+	}
 	n.accountLocked()
 	if n.dirty.bytes >= flushFrom {
 		n.flushBehind()

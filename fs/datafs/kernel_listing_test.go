@@ -97,7 +97,7 @@ func TestATaskListsNothingThatAKilledDaemonLeftInTheCache(t *testing.T) {
 	time.Sleep(200 * time.Millisecond) // its leases would outlast the cached attributes
 	task.serve(t, mountCounted(t, c.Client(3)), nil)
 	check(t, errors.Join(os.Remove(far+"/old"), backdate(far)))
-	wantListing(t, entries(dir), unix.EBADF.Error())
+	wantListing(t, entries(dir), "")
 	eventually(t, func() error {
 		var st unix.Stat_t
 		if err := unix.Fstat(dir, &st); err != nil || st.Mtim.Nsec != 0 {
@@ -105,7 +105,12 @@ func TestATaskListsNothingThatAKilledDaemonLeftInTheCache(t *testing.T) {
 		}
 		return nil
 	})
-	wantListing(t, entries(dir), unix.EBADF.Error())
+	wantListing(t, entries(dir), "")
+	for _, name := range []string{"a", "b"} { // nor does the handle fill the cache again
+		check(t, errors.Join(makeEmpty(far+"/"+name), backdate(far)))
+		wantListing(t, entries(dir), name)
+		check(t, os.Remove(far+"/"+name))
+	}
 }
 
 // A drop of pages makes the kernel discard the attributes that are in flight, and check permissions with its old ones.

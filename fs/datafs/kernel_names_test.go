@@ -111,7 +111,7 @@ func TestATaskSeesChangesFromWhileItHadNoDaemon(t *testing.T) {
 	if err != nil || st.Mode&0o777 != 0o600 || found != nil || gone != unix.ENOENT {
 		t.Errorf("mode %o (%v), new name: %v, old name: %v", st.Mode, err, found, gone)
 	}
-	wantListing(t, entries(dir), unix.EBADF.Error())
+	wantListing(t, entries(dir), "kept new")
 	wantListing(t, listed(task.data), "kept new")
 	next.costs(t, 0, look)
 }

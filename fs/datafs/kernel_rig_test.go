@@ -58,7 +58,8 @@ func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.Di
 type countedNode struct {
 	*fs.Mounted
 	probe
-	data string
+	data  string
+	files *datafs.FS
 }
 
 func mountCounted(t *testing.T, service datafs.Service) *countedNode {
@@ -70,6 +71,7 @@ func mountCounted(t *testing.T, service datafs.Service) *countedNode {
 	door, dir := synth.NewDoor(1, nil), t.TempDir()
 	n := &countedNode{data: dir + "/data"}
 	data := datafs.New(datafs.Config{Service: service, Path: n.data, Door: door, Node: 1})
+	n.files = data
 	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.probe}, KillPriv: true}
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
 		guest, leave := data.Guest(door, left)
@@ -110,7 +112,12 @@ type taskMount struct {
 
 func (n *countedNode) task(t *testing.T, grants map[string]bool) *taskMount {
 	t.Helper()
-	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0), guest: &synth.Guest{Grants: grants}}
+	return n.guest(t, &synth.Guest{Grants: grants})
+}
+
+func (n *countedNode) guest(t *testing.T, g *synth.Guest) *taskMount {
+	t.Helper()
+	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0), guest: g}
 	dir, options := t.TempDir(), "rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,fd="
 	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
 	m.data = dir + "/data"

@@ -175,7 +175,16 @@ func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 }
 
 // guard says dc.Stale if locks of the file were lost while h was open. Otherwise it gives the ctx for changes through h.
+// A task is ended for that, because programs do not open their files again.
 func (h *handle) guard(ctx context.Context) (context.Context, error) {
+	ctx, err := h.checkLocks(ctx)
+	if err != nil {
+		h.task().end(lostLocks)
+	}
+	return ctx, err
+}
+
+func (h *handle) checkLocks(ctx context.Context) (context.Context, error) {
 	n := h.inode
 	if !n.locked.Load() {
 		return ctx, nil
@@ -219,7 +228,7 @@ func (n *inode) lossesSoFar() int {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if n.forfeit {
-			n.dropLocked()
+			n.dropLocked(errForfeit)
 		}
 	}
 	return losses

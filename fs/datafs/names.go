@@ -176,6 +176,8 @@ func (f *FS) lostName(gone file.Ino) {
 		n.mu.Lock()
 		n.nameless = true
 		n.mu.Unlock()
+	} else {
+		f.losses.forget(gone)
 	}
 }
 

@@ -22,7 +22,7 @@ const (
 func (n *inode) publish(ctx context.Context) error {
 	n.mu.Lock()
 	if ctx = n.guardLocked(ctx); n.forfeit {
-		n.dropLocked()
+		n.dropLocked(errForfeit)
 	}
 	if n.streaming && n.dirty.end() > n.last.Size {
 		n.flushing.takeWholePages(&n.dirty)
@@ -34,7 +34,11 @@ func (n *inode) publish(ctx context.Context) error {
 		n.flushingTail, n.tail = n.tail, nil
 	}
 	n.accountLocked()
-	ctx = dc.WithFence(dc.WithPrincipal(ctx, n.writerLocked()), n.fence)
+	ctx = file.WithAuthor(dc.WithFence(dc.WithPrincipal(ctx, n.writerLocked()), n.fence), n.authorLocked())
+	covered := n.writes
+	if !n.dirty.empty() {
+		covered = 0
+	}
 	n.mu.Unlock()
 	for !n.flushing.empty() {
 		if err := n.publishRuns(ctx); err != nil {
@@ -49,6 +53,9 @@ func (n *inode) publish(ctx context.Context) error {
 	if behind {
 		return n.publish(ctx)
 	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.unmarkLocked(covered)
 	return nil
 }
 
@@ -57,15 +64,16 @@ func (n *inode) publish(ctx context.Context) error {
 func (n *inode) failed(ctx context.Context, err error) error {
 	writer, _ := dc.PrincipalOf(ctx)
 	refused := dc.KindOf(err) == dc.Denied && n.fs.mayBeRefused(writer)
-	if dc.KindOf(err) != dc.Stale && !refused {
-		return err
-	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if dc.KindOf(err) != dc.Stale && !refused {
+		n.refusal = err
+		return err
+	}
 	if n.guardLocked(ctx); !n.forfeit { // stale handles tell of that, and later ones have lost nothing
 		n.loseLocked(err)
 	}
-	if n.dropLocked(); refused { // the writer is told the refusal itself; to others dc.Stale says that it is not theirs
+	if n.dropLocked(err); refused { // the writer is told the refusal itself; to others dc.Stale says that it is not theirs
 		return dc.Errorf(dc.Stale, "write", n.ino.String(), "written data was dropped: %v", err)
 	}
 	return err
@@ -307,6 +315,7 @@ func (n *inode) appended(commit *file.Commit, attr file.Attr, err error) error {
 		switch dc.KindOf(err) {
 		case dc.Unavailable, dc.Interrupted, dc.Internal:
 			n.failTree(err)
+			n.noteDropLocked(err)
 			n.flushingTail = nil
 			n.accountLocked()
 			n.loseLocked(dc.Errorf(dc.Unavailable, "append", n.ino.String(), "it is unknown whether %d bytes were appended: %w", len(commit.Inline)+appendedBytes(commit), err))

@@ -132,7 +132,7 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "fence", Value: now.Fence},
 		{Key: "failures", Value: now.Failures},
 		{Key: "exit", Value: exitOf(now)},
-		{Key: "reason", Value: now.Reason},
+		{Key: "reason", Value: t.reason(ctx, now)},
 		{Key: "placed", Value: when(now.PlacedMs)},
 		{Key: "started", Value: when(now.StartedMs)},
 		{Key: "ended", Value: when(now.EndedMs)},
@@ -141,6 +141,41 @@ func (t task) status(ctx context.Context) ([]synth.Pair, error) {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: true})
 	}
 	return pairs, nil
+}
+
+// recentEvents is in how many of a job's last commands the loss of a task's previous attempt is looked for.
+const recentEvents = 100
+
+// reason says why the previous attempt was lost, if the present one has nothing to say. The task's record forgets that
+// when the attempt starts.
+func (t task) reason(ctx context.Context, now *work.Task) (reason string) {
+	if now.Reason != "" || now.Attempt < 2 {
+		return now.Reason
+	}
+	jobs := t.job.room.jobs
+	j, err := jobs.Await(ctx, t.job.id, 0)
+	if err != nil {
+		return ""
+	}
+	for next := j.Events - min(j.Events, recentEvents); next <= j.Events; {
+		batches, _, err := jobs.Events(ctx, t.job.id, next)
+		if err != nil || len(batches) == 0 {
+			return ""
+		}
+		for _, batch := range batches {
+			next = batch.Number + 1
+			for _, e := range batch.Events {
+				switch {
+				case e.Task != int32(now.Index):
+				case e.What == "lost":
+					reason = "the previous attempt was lost: " + e.Detail
+				case e.What == "exited" && (now.Active() || batch.AtMs < now.EndedMs):
+					reason = ""
+				}
+			}
+		}
+	}
+	return reason
 }
 
 func (t task) usage(ctx context.Context) ([]synth.Pair, error) {

@@ -40,6 +40,8 @@ type Config struct {
 	Flush func(context.Context) error
 	// Format013 says whether outcomes may have the fields that are new in 0.13. A leader of 0.12 would log them.
 	Format013 dc.Gate
+	// Uncommitted tells whether some of those changes are an attempt's, whose end then has to wait. Optional.
+	Uncommitted func(*work.Attempt) bool
 }
 
 const (

@@ -111,7 +111,6 @@ func (t *task) run(ctx context.Context) {
 	}
 	if end == nil {
 		end = t.watch(ctx, s)
-		t.agent.flushFiles(ctx)
 	}
 	if ctx.Err() != nil {
 		return
@@ -174,14 +173,14 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 }
 
 // flushFiles keeps a crash from losing the files of a task that counts as done.
-func (a *Agent) flushFiles(ctx context.Context) {
-	if a.cfg.Flush == nil {
-		return
-	}
-	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	if err := a.cfg.Flush(bounded); err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("a task has ended, and this node's changes with write-back are not committed yet", "err", err)
+func (a *Agent) flushFiles(ctx context.Context, id *work.Attempt) {
+	for again := a.cfg.Flush != nil; again; {
+		bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		if err := a.cfg.Flush(bounded); err != nil && ctx.Err() == nil {
+			a.cfg.Log.Warn("a task has ended, and changes with write-back are not committed yet", "err", err)
+		}
+		cancel()
+		again = a.cfg.Uncommitted != nil && a.cfg.Uncommitted(id) && await(ctx, time.After(maxBackoff))
 	}
 }
 
@@ -234,7 +233,9 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	t.mu.Lock()
 	t.slack, t.urgent = work.Amount{}, false
 	t.mu.Unlock()
-	end := outcome(p.Exit(), t.seal(ctx))
+	sealed := t.seal(ctx)
+	t.agent.flushFiles(ctx, t.attempt) // first, since a loss changes the exit
+	end := outcome(p.Exit(), sealed)
 	t.addSplits(end)
 	if job := p.Task(); job != nil {
 		end.Reason = driver.JoinNotes(end.Reason, job.ImageNote)

@@ -114,6 +114,8 @@ func (p *Process) follow() {
 		if p.tree != nil {
 			if left := p.tree.Close(); !gone {
 				_ = os.WriteFile(p.path(treeFile), left, 0o600) // without it the task's open files are stale, as after a crash
+			} else if tree, ok := p.tree.(attemptTree); ok {
+				tree.SetAttempt(nil)
 			}
 		}
 		if gone && !p.vacated {
@@ -131,6 +133,9 @@ func (d *Driver) enter(p *Process) {
 	if tree, ok := p.tree.(timedTree); ok {
 		tree.SetTimers(p.timers)
 	}
+	if tree, ok := p.tree.(attemptTree); ok {
+		tree.SetAttempt(p.Task().Attempt)
+	}
 	d.mu.Lock()
 	d.live[p.name] = p
 	if !p.Sandbox {
@@ -139,6 +144,9 @@ func (d *Driver) enter(p *Process) {
 	d.mu.Unlock()
 	if p.adopted {
 		p.checkMemory()
+	}
+	if p.tree != nil && p.lost() != "" { // its tree was served before Kill could find it
+		p.Abort()
 	}
 	p.announce(func(e Extension) func(*Process) { return e.Began })
 }

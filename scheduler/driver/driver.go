@@ -40,6 +40,8 @@ type Config struct {
 	// Tree serves a task's /dc on a FUSE device, which stays the caller's, going on from what an earlier daemon's has left. It calls tie when the task
 	// begins and ceases to hold locks. Without Tree, sandboxes have no /dc.
 	Tree func(t *Task, device int, left []byte, tie func(bool) error) (Tree, error)
+	// Lost says why an attempt must count as lost however it has exited, or "". Such a task is killed. Optional.
+	Lost func(*work.Attempt) string
 	// Data is /dc/data as an owner sees it, for images.
 	Data func(ctx context.Context, owner *work.Owner) fs.FS
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.

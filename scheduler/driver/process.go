@@ -47,6 +47,7 @@ type Process struct {
 
 	mu               sync.Mutex // held across an order, which must not reach the next task
 	touched, vacated bool
+	deadline         time.Duration // of its lease, as far as this daemon has ordered it
 }
 
 func (d *Driver) newProcess(name string) *Process {
@@ -82,8 +83,8 @@ func (p *Process) Wrote() <-chan struct{} { return p.wrote }
 // PID is the task's first process, once it has started.
 func (p *Process) PID() int { return int(p.pid.Load()) }
 
-// Exit tells how the task ended, once it is Done.
-func (p *Process) Exit() shim.Exit { return *p.exit }
+// Exit tells how the task ended, once it is Done. It turns to shim.Lost if changes of the task are lost afterwards.
+func (p *Process) Exit() shim.Exit { return p.withLoss(*p.exit) }
 
 // Order passes an order to the shim. One that does not listen is killed, and its task with it.
 func (p *Process) Order(o shim.Order) {
@@ -93,6 +94,7 @@ func (p *Process) Order(o shim.Order) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.vacated {
+		p.noteLeaseLocked(o)
 		_ = p.send(o)
 	}
 }
@@ -150,7 +152,7 @@ func (p *Process) hear() (vacant bool) {
 // inquire finds out how the task ended, when its shim has gone.
 func (p *Process) inquire() {
 	if p.exit == nil && readJSON(p.path(shim.ExitFile), &p.exit) != nil {
-		p.exit = &shim.Exit{Code: 128 + int(unix.SIGKILL), Cause: shim.Lost, Reason: "its shim was killed, and the task with it"}
+		p.exit = &shim.Exit{Code: 128 + int(unix.SIGKILL), Cause: shim.Lost, Reason: shimKilled}
 	}
 	if p.aborted.Load() && p.exit.Cause == shim.Itself && p.exit.Code != 0 { // the shim saw it die first
 		p.exit.Cause = shim.Lost

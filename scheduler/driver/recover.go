@@ -127,6 +127,15 @@ func (p *Process) adopt() (err error) {
 			return err
 		}
 	}
+	p.Task().Adopted = true
+	if reason := p.lost(); reason != "" { // before any request that it has queued is served
+		return errors.New(reason)
+	}
+	if !p.Sandbox && p.holdsDeadMount() {
+		exit := shim.Exit{Code: 128 + int(unix.SIGKILL), Cause: shim.Lost, Reason: strandedReason}
+		_ = writeJSON(p.path(shim.ExitFile), exit) // without it, only the reason differs
+		return errors.New(strandedReason)
+	}
 	p.limitAgain()
 	if p.conn, err = p.dial(); err != nil {
 		return err

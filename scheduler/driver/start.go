@@ -46,6 +46,8 @@ type Task struct {
 	ImageNote string
 	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
 	RootID uint32 `json:",omitempty"`
+	// Adopted is set by the driver. It says that an earlier daemon has started the task.
+	Adopted bool `json:"-"`
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.

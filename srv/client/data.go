@@ -150,12 +150,30 @@ func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (ow
 				return err
 			}
 			defer cancel()
+			if ctx, cancel, err = whileLeased(ctx); err != nil {
+				return err
+			}
+			defer cancel()
 			h.Hold = hold
 			out, err = call(ctx, dcpb.NewDataClient(cc), h)
 			return err
 		})
 	})
 	return own, out, err
+}
+
+// whileLeased bounds one attempt of a task's change by the task's lease.
+func whileLeased(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	var left time.Duration
+	var err error
+	if author := file.AuthorOf(ctx); author != nil {
+		left, err = author.Lease()
+	}
+	if left == 0 {
+		return ctx, func() {}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, left)
+	return ctx, cancel, nil
 }
 
 func attrOf(a *dcpb.DataAttr) file.Attr {

@@ -49,9 +49,9 @@ type Cache struct {
 	stopped     bool
 	progress    chan struct{} // closed when anything that calls wait for has happened; nil while none waits
 	stats       file.WritebackStats
-	pending     map[file.Ino]int   // by tree, how often it is in the log
-	failed      map[file.Ino]error // trees, with the cause
-	free, spent int64              // the cluster's free bytes, and how many this node has written since it heard that
+	pending     map[file.Ino]int // by tree, how often it is in the log
+	failed      map[file.Ino]failedTree
+	free, spent int64 // the cluster's free bytes, and how many this node has written since it heard that
 }
 
 // New makes the cache of a client, which needs a block store unless it is a worker's. Call Stop before its Close.
@@ -63,7 +63,7 @@ func New(d *client.Data, cfg Config) *Cache {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	c := &Cache{Data: d, cfg: cfg, turn: make(chan struct{}, 1)}
-	c.pending, c.failed = map[file.Ino]int{}, map[file.Ino]error{}
+	c.pending, c.failed = map[file.Ino]int{}, map[file.Ino]failedTree{}
 	d.SetOverlay(overlay{c})
 	return c
 }

@@ -284,7 +284,7 @@ func (c *Cache) CloneTree(ctx context.Context, clone file.TreeClone) error {
 
 // Configure changes the settings of a tree, and acknowledges a loss that it had before the call. It is never deferred.
 func (c *Cache) Configure(ctx context.Context, dir file.Ino, s file.Settings) error {
-	acknowledges := s.Writeback != file.Inherited && c.failure(dir) != nil
+	acknowledges := s.Writeback != file.Inherited && c.failure(dir).cause != nil
 	err := c.yield(ctx, dir)
 	if err == nil && !acknowledges {
 		err = c.CheckTree(ctx, dir)

@@ -37,7 +37,8 @@ type entry struct {
 	under  *delegation
 	at     time.Duration
 	number int64
-	bytes  int // with its blocks
+	bytes  int             // with its blocks
+	settle func(lost bool) // tells its author
 }
 
 // apply makes a change in memory and logs it, or refuses it. If it has no answer, e.Lacks may say what is missing. It
@@ -59,9 +60,20 @@ func (c *Cache) apply(ctx context.Context, e *entry) (answered bool, err error) 
 		e.Lacks = e.inos[0]
 		return false, nil
 	}
+	e.settle = func(bool) {}
+	if author := file.AuthorOf(ctx); author != nil {
+		if _, err := author.Lease(); err != nil {
+			return true, err
+		}
+		var ok bool
+		if e.settle, ok = author.Defer(); !ok {
+			return false, nil
+		}
+	}
 	defer func() {
 		if e.under == nil {
 			c.addPendingLocked(e.trees, -1)
+			e.settle(false)
 		}
 	}()
 	if !c.addPendingLocked(e.trees, 1) {
@@ -196,6 +208,7 @@ func (c *Cache) committedLocked(s *session, batch []*entry) {
 		}
 		e.under.committed++
 		c.addPendingLocked(e.trees, -1)
+		e.settle(false)
 		s.logBytes -= e.bytes
 	}
 	if s.log = slices.Delete(s.log, 0, len(batch)); len(batch) > 0 {

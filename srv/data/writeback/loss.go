@@ -1,13 +1,16 @@
 package writeback
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"path"
 	"slices"
+	"time"
 
+	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/storage/command"
@@ -18,6 +21,12 @@ const namedLosses = 32 // changes that the daemon's log names
 
 var errLost = errors.New("this node may have lost its last changes")
 
+// A failedTree refuses changes.
+type failedTree struct {
+	cause error
+	at    time.Duration // of its last loss, since boot
+}
+
 // Sync waits until all changes so far are durable. It fails if the tree of ino has.
 func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
 	if err := c.yield(ctx); err != nil {
@@ -26,7 +35,9 @@ func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
 	return c.CheckTree(ctx, ino)
 }
 
-// CheckTree returns an error if ino is in a failed tree. It asks the leaders only while there is such a tree.
+// CheckTree returns an error if ino is in a failed tree. It asks the leaders only while there is such a tree. A task
+// that was restarted since for a loss is not refused: it relies on nothing that was lost, and might as well run
+// elsewhere.
 func (c *Cache) CheckTree(ctx context.Context, ino file.Ino) error {
 	if !c.anyFailed() || byDaemon(ctx) {
 		return nil
@@ -37,12 +48,12 @@ func (c *Cache) CheckTree(ctx context.Context, ino file.Ino) error {
 	if err != nil && dc.KindOf(err) != dc.Stale {
 		return err
 	}
-	cause := c.failure(top.Ino)
-	if cause == nil {
+	failed := c.failure(top.Ino)
+	if author := file.AuthorOf(ctx); failed.cause == nil || author != nil && author.Restarted() > failed.at {
 		return nil
 	}
 	return dc.Errorf(dc.Internal, "write-back", c.nameOf(ctx, top.Ino), `%w in this tree (%v); check its files, `+
-		`then write "writeback on" to its .dc/ctl on this node`, errLost, cause)
+		`then write "writeback on" to its .dc/ctl on this node`, errLost, failed.cause)
 }
 
 // checkEntry is CheckTree for all that e uses. The source of a rename may be the top of a tree.
@@ -98,7 +109,7 @@ func (c *Cache) anyFailed() bool {
 	return len(c.failed) > 0
 }
 
-func (c *Cache) failure(tree file.Ino) error {
+func (c *Cache) failure(tree file.Ino) failedTree {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.failed[tree]
@@ -115,11 +126,11 @@ func (c *Cache) Fail(tree file.Ino, cause error) {
 }
 
 func (c *Cache) failLocked(tree file.Ino, cause error) {
-	if c.failed[tree] != nil {
+	was, known := c.failed[tree]
+	c.failed[tree] = failedTree{cmp.Or(was.cause, cause), client.BootTime()}
+	if c.failures.Add(1); known {
 		return
 	}
-	c.failed[tree] = cause
-	c.failures.Add(1)
 	c.cfg.Log.Error(`changes may be lost, so this node refuses more in their tree until "writeback on" is written to `+
 		`its .dc/ctl here; data/.dc/writeback has its path`, "inode", uint64(tree), "err", cause)
 }
@@ -140,6 +151,7 @@ func (c *Cache) loseLocked(dropped []*entry, cause error) (inos []file.Ino) {
 			c.failLocked(tree, cause)
 		}
 		c.addPendingLocked(e.trees, -1)
+		e.settle(true)
 		inos = append(inos, e.Touched...)
 	}
 	slices.Sort(inos)

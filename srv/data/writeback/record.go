@@ -7,13 +7,15 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"missingos/srv/dc/file"
 )
 
 // The record is a file that names the trees which have failed or have uncommitted changes, for the next daemon. Its
-// first line has the machine's boot id and their inodes. It is never synced: after a reboot no program is left that
-// could rely on a lost change.
+// first line has the machine's boot id and their inodes. A further word INODE@NANOSECONDS says when a tree without
+// uncommitted changes has failed. It is never synced: after a reboot no program is left that could rely on a lost
+// change.
 
 var errDaemonEnded = errors.New("the previous daemon ended without committing them")
 
@@ -31,21 +33,35 @@ func (c *Cache) Recover(path string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.recordPath, c.boot = path, strings.TrimSpace(string(boot))
-	for _, tree := range parseRecord(string(text), c.boot) {
+	trees, times := parseRecord(string(text), c.boot)
+	for _, tree := range trees {
 		c.failLocked(tree, errDaemonEnded)
+		if at := times[tree]; at != 0 {
+			c.failed[tree] = failedTree{errDaemonEnded, at}
+		}
+	}
+	if len(trees) > 0 {
+		c.recordLocked()
 	}
 	return nil
 }
 
-func parseRecord(text, boot string) (trees []file.Ino) {
+func parseRecord(text, boot string) (trees []file.Ino, times map[file.Ino]time.Duration) {
+	times = map[file.Ino]time.Duration{}
 	line, _, _ := strings.Cut(text, "\n")
 	line, current := strings.CutPrefix(line, boot+" ")
 	for field := range strings.FieldsSeq(line) {
-		if n, err := strconv.ParseUint(field, 10, 64); current && err == nil && n != 0 {
+		inode, at, timed := strings.Cut(field, "@")
+		switch n, err := strconv.ParseUint(inode, 10, 64); {
+		case !current || err != nil || n == 0:
+		case timed:
+			ns, _ := strconv.ParseInt(at, 10, 64)
+			times[file.Ino(n)] = time.Duration(ns)
+		default:
 			trees = append(trees, file.Ino(n))
 		}
 	}
-	return trees
+	return trees, times
 }
 
 // recordLocked brings the record up to date with one write, and tells whether it could. It does not truncate the
@@ -55,8 +71,10 @@ func (c *Cache) recordLocked() bool {
 		return true
 	}
 	line := []byte(c.boot)
-	for tree := range c.failed {
-		line = fmt.Appendf(line, " %d", uint64(tree))
+	for tree, failed := range c.failed {
+		if line = fmt.Appendf(line, " %d", uint64(tree)); c.pending[tree] == 0 {
+			line = fmt.Appendf(line, " %d@%d", uint64(tree), failed.at)
+		}
 	}
 	for tree := range c.pending {
 		line = fmt.Appendf(line, " %d", uint64(tree))

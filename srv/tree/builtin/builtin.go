@@ -58,7 +58,8 @@ type set struct {
 	store  *block.Store
 	blocks *data.Blocks // serves store
 	files  datafs.Files // /dc/data by path
-	stash  stash.Files  // for job output and sealed segments
+	dataFS *datafs.FS
+	stash  stash.Files // for job output and sealed segments
 	tables *client.KV
 	topics *client.Topics
 	jobs   *client.Jobs

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/data/maintain"
 	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
 	"missingos/storage/block"
@@ -78,7 +79,12 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker,
 	})
-	b.files, b.writeback = files.Files(), cache
+	if err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) }); err != nil {
+		err = errors.Join(err, files.Close(context.Background()))
+		b.data.Close()
+		return tree.Parts{}, errors.Join(err, store.Close())
+	}
+	b.dataFS, b.files, b.writeback = files, files.Files(), cache
 	local := &maintain.Node{
 		ID: env.Node, Store: store, Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
 		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,

@@ -75,11 +75,11 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 		return b.files.FS(dc.WithPrincipal(ctx, reader))
 	}
 	if !env.NoMount {
-		cfg.MountPoint = env.Mountpoint
+		cfg.MountPoint, cfg.Lost = env.Mountpoint, b.dataFS.Lost
 		cfg.Tree = func(t *driver.Task, device int, left []byte, tie func(bool) error) (driver.Tree, error) {
 			o := t.Owner
 			guest := &synth.Guest{Job: t.Job, UID: o.Uid, GID: o.Gid, Groups: o.Groups, Grants: t.Spec.Mounts}
-			guest.Via, guest.RootID = t.Via, t.RootID
+			guest.Via, guest.RootID, guest.Attempt, guest.Adopted = t.Via, t.RootID, t.Attempt, t.Adopted
 			served, err := env.Mounted().Serve(device, guest, left, tie)
 			if err != nil {
 				return nil, err
@@ -124,7 +124,7 @@ func (b *set) tasksTree() tree.Tree {
 func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
 	return agent.Start(agent.Config{
-		Flush: b.writeback.Flush, Format013: env.Format013,
+		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Format013: env.Format013,
 		Offer: func() *work.Node {
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)
