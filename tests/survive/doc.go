@@ -1,0 +1,13 @@
+// Package survive runs Debian's PostgreSQL, SQLite (with a journal and with a WAL) and Redis as services with their
+// data in /dc/data, while the daemons under them are killed, restarted, paused, cut off and left without disk space.
+//
+// Clients outside the cluster record every commit that a server has acknowledged. After each fault the service must
+// come back by itself, with all of those commits, none twice, and none in part. At the end each program's own checker
+// must be content. The test needs root, for network namespaces and a small disk for each node.
+//
+// By default each program meets every kind of fault once. These variables change that:
+//
+//	DC_SURVIVE_FAULTS  how many faults each program meets on its own node; 30 with DC_LONG
+//	DC_SURVIVE_SEED    chooses the faults and the workloads; 1 by default, and a new one with DC_LONG
+//	DC_SURVIVE_BIN     a directory with the binaries to test, instead of those of this tree
+package survive
