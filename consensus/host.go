@@ -62,9 +62,10 @@ type Timing struct {
 	// A leader sends heartbeats every quarter of Heartbeat; default 3 s. A follower stands for election when one is
 	// overdue by Election (default half of Heartbeat); see urgency.go.
 	Heartbeat, Election time.Duration
-	Lease               time.Duration // a leader without a majority for so long steps down; default Election and a quarter of Heartbeat
-	Commit              time.Duration // an idle leader tells the commit index so often; default 3 s
-	Rest                time.Duration // a follower that a commit did not need gets its next entries so much later, together, and any follower applies them so; default 10 ms
+	// A leader without a majority for Lease steps down; default Election and a quarter of Heartbeat.
+	Lease  time.Duration
+	Commit time.Duration // an idle leader tells the commit index so often; default 3 s
+	Rest   time.Duration // a follower that a commit did not need gets its next entries so much later, together, and any follower applies them so; default 10 ms
 	// Snapshots are looked at every SnapshotEvery (default 30 s) and taken after SnapshotEntries (default 8192); TrailingEntries
 	// (default 8192) stay in the log for followers that lag.
 	SnapshotEvery   time.Duration

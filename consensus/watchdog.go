@@ -22,7 +22,8 @@ func (h *Host) watch() {
 		case <-h.closing:
 			return
 		}
-		// A tick that comes late says that this process was stopped, and its writes with it: they get until the next one.
+		// A tick that comes late says that this process was stopped, and its writes with it: they get until
+		// the next one.
 		late := time.Since(last) > min(t.StallSilent, t.Election/2)
 		if last = time.Now(); late {
 			h.resumed = last

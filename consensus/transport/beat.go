@@ -84,7 +84,8 @@ func (b *beats) send(
 		b.next = batch
 		b.t.sending.Go(func() { b.run(batch) })
 	}
-	if wait := max(due.Sub(now), b.t.cfg.Gather<<doublings/lateGathers); !due.IsZero() && now.Add(wait).Before(batch.leaves) {
+	wait := max(due.Sub(now), b.t.cfg.Gather<<doublings/lateGathers)
+	if !due.IsZero() && now.Add(wait).Before(batch.leaves) {
 		batch.leaves = now.Add(wait)
 		batch.gathered.Reset(wait)
 	}
@@ -108,7 +109,8 @@ func (b *beats) send(
 		return nil, sent, errSuperseded
 	}
 	if slot >= len(batch.reply.Slots) || !batch.reply.Slots[slot].Answered || batch.reply.Slots[slot].Reply == nil {
-		return nil, sent, dc.Errorf(dc.Unavailable, "heartbeat", dc.GroupID(r.Group).String(), "node %s has no replica that answers", b.peer)
+		return nil, sent, dc.Errorf(dc.Unavailable, "heartbeat", dc.GroupID(r.Group).String(),
+			"node %s has no replica that answers", b.peer)
 	}
 	return batch.reply.Slots[slot].Reply, batch.leaves, nil
 }

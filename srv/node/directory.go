@@ -55,7 +55,7 @@ type directory struct {
 	urgent chan struct{}           // holds one token when the map should be saved without delay
 
 	format      atomic.Pointer[dc.Version]        // see finalizedTo; it never goes back
-	onFinalized func(dc.Version)                  // optional: called when a map says so, to make that durable and set format
+	onFinalized func(dc.Version)                  // optional: records the format version of a map, and sets format
 	recovery    atomic.Pointer[recoverypb.Record] // nil unless this node has survived a recovery
 
 	mu        sync.Mutex

@@ -99,7 +99,8 @@ func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
 		answer("refused", outcome{}, at011)
 		prepare(format013)
 		restart()
-		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.13.0-prepared-from-0.11.0\n", true, false, false})
+		answer("no quorum", outcome{err: dc.Unavailable},
+			formatState{"0.13.0-prepared-from-0.11.0\n", true, false, false})
 		answer("a leader of 0.11", outcome{err: dc.Unsupported}, at011)
 		prepare(format012)
 		answer("a leader of 0.12 has finalized", outcome{format: "0.12.0"}, at012)

@@ -78,7 +78,8 @@ func newMachine(t *testing.T) *machine {
 	root, err := os.MkdirTemp("", "dc-compat-")
 	must(t, err)
 	m := &machine{
-		t: t, name: "n1", dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log", scratch: root + "/scratch",
+		t: t, name: "n1", dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log",
+		scratch: root + "/scratch",
 	}
 	t.Cleanup(func() {
 		if m.daemon != nil {
@@ -194,8 +195,8 @@ func (m *machine) run(release, name string) string {
 	must(m.t, err)
 	ctx, cancel := context.WithTimeout(m.t.Context(), stepTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c", `umask 022; cd "$1"; . "$testdata/functions.sh"; . "$2"`,
-		"bash", m.mount, script)
+	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c",
+		`umask 022; cd "$1"; . "$testdata/functions.sh"; . "$2"`, "bash", m.mount, script)
 	cmd.Env = []string{
 		"PATH=" + m.scratch + ":" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC", "DC_DIR=" + m.dir, "DC_MOUNT=" + m.mount,
 		"scratch=" + m.scratch, "testdata=" + filepath.Dir(filepath.Dir(script)),

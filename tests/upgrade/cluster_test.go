@@ -56,7 +56,7 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-// newUnfinalizedCluster starts a cluster of the last release that is like one which was upgraded to it and not finalized.
+// newUnfinalizedCluster starts a cluster of the last release that has never been finalized.
 func newUnfinalizedCluster(t *testing.T) *cluster {
 	c := withoutNodes(t)
 	m := c.newMachine("first", oldVersion)

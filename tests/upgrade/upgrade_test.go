@@ -47,7 +47,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	l.goesOn()
 
-	t.Log("a refused finalize, then back on all nodes at once: a leader of the release finds only records of today's code")
+	t.Log("a refused finalize, then back on all nodes at once: the release finds only records of today's code")
 	c.stop(syscall.SIGKILL, third)
 	c.refused("third does not answer", "upgrade", "finalize")
 	l.checkTaskWasLeftRunning()
@@ -147,7 +147,8 @@ func (c *cluster) checkFormat(want string) {
 	}
 }
 
-// checkOldDcctlDoesNotFinalize asks without today's dcctl, which looks at the versions itself. Only old runs the release.
+// checkOldDcctlDoesNotFinalize asks without today's dcctl, which looks at the versions itself. Only old runs the
+// release.
 func (c *cluster) checkOldDcctlDoesNotFinalize(old *machine) {
 	c.t.Helper()
 	for _, leader := range []*machine{old, c.nodes[0]} {

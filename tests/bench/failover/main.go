@@ -2,8 +2,8 @@
 //
 //	go run ./tests/bench/failover [-rounds N] BIN...
 //
-// Each BIN is a directory with dcd and dcctl, and gets a local cluster of its own. The rounds alternate between them, so
-// that releases can be compared on a busy machine.
+// Each BIN is a directory with dcd and dcctl, and gets a local cluster of its own. The rounds alternate between them,
+// so that releases can be compared on a busy machine.
 package main
 
 import (
