@@ -53,6 +53,7 @@ type Group struct {
 	elected       atomic.Int64 // since when it is seen to lead without being ready, like heard; otherwise zero
 	startFailure  atomic.Pointer[startFailure]
 	steppingAside atomic.Bool
+	cutting       atomic.Bool // see cutLogIfFull
 
 	incarnation transport.Incarnation // set before the lane opens
 	superseded  chan dc.NodeID        // members whose node may have a new replica

@@ -79,6 +79,22 @@ func (g *Group) tooFewHaveSpace(c transport.Census) error {
 			"delete something, or add a node", nodesText(c.Full))
 }
 
+// cutLogIfFull takes a snapshot in the background. Raft would look at the log only within a minute.
+func (g *Group) cutLogIfFull() {
+	if space := g.host.cfg.space(); !space.Full || space.Exhausted() {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed || g.cutting.Swap(true) {
+		return
+	}
+	g.wg.Go(func() {
+		defer g.cutting.Store(false)
+		_ = g.answer(g.raft.Snapshot()) // Raft's own look tries again
+	})
+}
+
 // mayPull stops the rows of a snapshot at the reserve, or near its end if the group needs this replica.
 func (g *Group) mayPull() error {
 	if err := g.host.cfg.Space(); err != nil {

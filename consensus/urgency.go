@@ -90,6 +90,9 @@ func (g *Group) tune() {
 		g.lane.SetBackoff(now.doublings)
 	}
 	g.tuned = now
+	if now.cutTo > 0 {
+		g.cutLogIfFull()
+	}
 	g.patient.Store(!now.urgent)
 }
 

@@ -90,8 +90,14 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 
 // openManaged opens a Badger directory, and tells its logger of the database.
 func openManaged(opt badger.Options) (*badger.DB, error) {
+	l, ok := opt.Logger.(*badgerLog)
+	if ok && l.cfg.MakeRoom != nil {
+		if err := l.cfg.MakeRoom(); err != nil {
+			return nil, err
+		}
+	}
 	db, err := badger.OpenManaged(opt)
-	if l, ok := opt.Logger.(*badgerLog); ok && err == nil {
+	if ok && err == nil {
 		l.db.Store(db)
 	}
 	return db, err

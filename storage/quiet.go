@@ -69,7 +69,7 @@ func (s *Shard) sleep() {
 		return
 	}
 	err := error(nil)
-	if s.gen.db.Levels()[0].NumTables < wakeTables {
+	if s.gen.db.Levels()[0].NumTables < wakeTables && !s.cfg.Full() {
 		err = s.reopen(false, 0)
 	}
 	if err != nil {
@@ -103,6 +103,9 @@ func (s *Shard) reopenPaused(g *generation, awake bool) error {
 		g.condemn(err)
 		_ = s.replaceOrFail(err)
 		return nil
+	}
+	if err := s.cfg.MakeRoom(); err != nil {
+		return fmt.Errorf("reopen: %w", err)
 	}
 	if err := g.db.Close(); err != nil {
 		return fmt.Errorf("reopen: %w", err)

@@ -44,6 +44,9 @@ type Config struct {
 	// MakeRoom, if set, is called before Badger writes rows or a table through a memory map. It may free space. If it
 	// returns an error, the shard fails instead of writing.
 	MakeRoom func() error
+	// Full, if set, tells whether the node lacks space, inodes or descriptors. An idle shard then leaves its files as
+	// they are, since closing and opening them takes all three.
+	Full func() bool
 
 	progress func() // tells Advances that a long verification is getting on
 
@@ -102,6 +105,9 @@ func (c *Config) setDefaults() error {
 	}
 	if c.MakeRoom == nil {
 		c.MakeRoom = func() error { return nil }
+	}
+	if c.Full == nil {
+		c.Full = func() bool { return false }
 	}
 	if c.progress == nil {
 		c.progress = func() {}

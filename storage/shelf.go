@@ -167,7 +167,7 @@ func (s *Shard) shelve() {
 	if !open {
 		return
 	}
-	if idle {
+	if idle && !s.cfg.Full() {
 		s.queued.Store(true)
 		shelfTurns.take(false)
 		s.queued.Store(false)

@@ -21,22 +21,27 @@ const (
 	// leastRun keeps a daemon that fails at once from restarting in a tight loop.
 	leastRun = 2 * time.Second
 	// leastDescriptors is a limit under which a new process might not get as far as waiting for a higher one.
-	leastDescriptors = 16
+	leastDescriptors = 10
 )
 
-// reexecAfterFailure replaces the process without closing anything, which to its files and tasks is a crash.
-func reexecAfterFailure() error {
+// reexecAfterFailure replaces the process without closing anything, which to its files and tasks is a crash. It returns
+// if the daemon has been told to stop.
+func reexecAfterFailure(ctx context.Context) error {
+	signal.Reset(os.Interrupt, syscall.SIGTERM) // as in runNode
 	time.Sleep(leastRun - time.Since(began))
-	var limit syscall.Rlimit
-	for syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil && limit.Max < leastDescriptors {
+	for ctx.Err() == nil {
+		var limit syscall.Rlimit
+		if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil || limit.Max >= leastDescriptors {
+			return program.Exec()
+		}
 		time.Sleep(time.Second)
 	}
-	return program.Exec()
+	return errors.New("the daemon was told to stop, and does not start again")
 }
 
 // runNode runs a node. After `dcctl node restart` it runs the installed binary in place of this process.
 func runNode(ctx context.Context, cfg node.Config) error {
-	cfg.CheckInstalled, cfg.Reexec = program.Check, reexecAfterFailure
+	cfg.CheckInstalled, cfg.Reexec = program.Check, func() error { return reexecAfterFailure(ctx) }
 	err := node.Run(ctx, cfg)
 	if !errors.Is(err, node.ErrReexec) {
 		return err

@@ -18,6 +18,7 @@ import (
 
 const (
 	fullBelowBytes  = 2 * dc.MaxBlockBytes // free above a node's reserve
+	enoughCopies    = 2                    // with which a write of a block succeeds
 	firstRoundBytes = 32 * dc.MiB
 	maxRoundBytes   = 16 << 30
 	inodeBytes      = 4 * dc.KiB // what an inode is taken to free besides its content
@@ -82,7 +83,7 @@ func oldestOfSize(rd storage.Reader, sizeBytes int64) []*command.DataExpire {
 	return entries
 }
 
-// outOfSpace tells whether too few nodes have room for the copies of a block or, if a write has been refused, whether
+// outOfSpace tells whether too few nodes have room to write a block or, if a write has been refused, whether
 // any is full. Heartbeats are seconds old, so they only choose the nodes to ask.
 func (c *care) outOfSpace(ctx context.Context, refused bool) bool {
 	return slices.ContainsFunc(c.likelyFull(refused), func(n dc.NodeID) bool {
@@ -99,7 +100,7 @@ func (c *care) likelyFull(refused bool) (nodes []dc.NodeID) {
 	usable := 0
 	for n, state := range c.nodes {
 		if !refused && c.usableLocked(n) {
-			if usable++; usable == file.Replicas {
+			if usable++; usable == enoughCopies {
 				return nil
 			}
 		} else if state.known {

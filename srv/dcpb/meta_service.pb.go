@@ -29,6 +29,7 @@ type ClockRequest struct {
 	Mark          *Mark                  `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`                                      // the caller's
 	Stopping      bool                   `protobuf:"varint,3,opt,name=stopping,proto3" json:"stopping,omitempty"`                             // the caller is about to stop, and wants a mark that covers every write so far
 	ConfirmGroup  uint64                 `protobuf:"varint,4,opt,name=confirm_group,json=confirmGroup,proto3" json:"confirm_group,omitempty"` // if set, the answering node is to prove that it leads this group
+	MeasureGroup  uint64                 `protobuf:"varint,5,opt,name=measure_group,json=measureGroup,proto3" json:"measure_group,omitempty"` // if set, the reply has state_bytes
 	Locate        *Locate                `protobuf:"bytes,30,opt,name=locate,proto3" json:"locate,omitempty"`                                 // if set, the reply has addresses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -92,6 +93,13 @@ func (x *ClockRequest) GetConfirmGroup() uint64 {
 	return 0
 }
 
+func (x *ClockRequest) GetMeasureGroup() uint64 {
+	if x != nil {
+		return x.MeasureGroup
+	}
+	return 0
+}
+
 func (x *ClockRequest) GetLocate() *Locate {
 	if x != nil {
 		return x.Locate
@@ -149,11 +157,14 @@ type ClockReply struct {
 	UnixMs    int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	LinkState string                 `protobuf:"bytes,2,opt,name=link_state,json=linkState,proto3" json:"link_state,omitempty"` // of calls from the answering node to the caller: unreachable, slow, or empty
 	// The answering node's faulty links, and those to the caller that its peers have reported to it.
-	Links         []*AdminLink      `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
-	Rechecking    bool              `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"`                                                                          // the answering node is about to decide whether its link to the caller is faulty
-	Mark          *Mark             `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`                                                                                       // the answering node's
-	Notices       []string          `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`                                                                                 // see AdminNode
-	Confirmed     bool              `protobuf:"varint,7,opt,name=confirmed,proto3" json:"confirmed,omitempty"`                                                                            // after the request arrived, a majority of confirm_group confirmed this node as its leader
+	Links      []*AdminLink `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
+	Rechecking bool         `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"` // the answering node is about to decide whether its link to the caller is faulty
+	Mark       *Mark        `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`              // the answering node's
+	Notices    []string     `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`        // see AdminNode
+	Confirmed  bool         `protobuf:"varint,7,opt,name=confirmed,proto3" json:"confirmed,omitempty"`   // after the request arrived, a majority of confirm_group confirmed this node as its leader
+	// What the state of measure_group takes on this node's disk. It is zero unless this node leads the group, and a
+	// majority has space.
+	StateBytes    uint64            `protobuf:"varint,8,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
 	Addresses     map[uint64]string `protobuf:"bytes,30,rep,name=addresses,proto3" json:"addresses,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the nodes to locate and those that hold meta, as far as they are known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -236,6 +247,13 @@ func (x *ClockReply) GetConfirmed() bool {
 		return x.Confirmed
 	}
 	return false
+}
+
+func (x *ClockReply) GetStateBytes() uint64 {
+	if x != nil {
+		return x.StateBytes
+	}
+	return 0
 }
 
 func (x *ClockReply) GetAddresses() map[uint64]string {
@@ -3396,15 +3414,16 @@ var File_meta_service_proto protoreflect.FileDescriptor
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\n" +
-	"cert.proto\x1a\x0egreeting.proto\x1a\trpc.proto\x1a\rupgrade.proto\"\xbe\x01\n" +
+	"cert.proto\x1a\x0egreeting.proto\x1a\trpc.proto\x1a\rupgrade.proto\"\xe3\x01\n" +
 	"\fClockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
 	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
 	"\bstopping\x18\x03 \x01(\bR\bstopping\x12#\n" +
-	"\rconfirm_group\x18\x04 \x01(\x04R\fconfirmGroup\x12%\n" +
+	"\rconfirm_group\x18\x04 \x01(\x04R\fconfirmGroup\x12#\n" +
+	"\rmeasure_group\x18\x05 \x01(\x04R\fmeasureGroup\x12%\n" +
 	"\x06locate\x18\x1e \x01(\v2\r.dc.v1.LocateR\x06locate\"\x1e\n" +
 	"\x06Locate\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xe3\x02\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\x84\x03\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
@@ -3416,7 +3435,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"rechecking\x12\x1f\n" +
 	"\x04mark\x18\x05 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x18\n" +
 	"\anotices\x18\x06 \x03(\tR\anotices\x12\x1c\n" +
-	"\tconfirmed\x18\a \x01(\bR\tconfirmed\x12>\n" +
+	"\tconfirmed\x18\a \x01(\bR\tconfirmed\x12\x1f\n" +
+	"\vstate_bytes\x18\b \x01(\x04R\n" +
+	"stateBytes\x12>\n" +
 	"\taddresses\x18\x1e \x03(\v2 .dc.v1.ClockReply.AddressesEntryR\taddresses\x1a<\n" +
 	"\x0eAddressesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +

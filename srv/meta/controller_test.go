@@ -120,3 +120,32 @@ func TestBusyGroupsAreLedByDifferentNodes(t *testing.T) {
 		}
 	}
 }
+
+func TestAFullNodeGetsNoLeadership(t *testing.T) {
+	nodes := []viewNode{up(1), {id: 2, up: true, full: true}}
+	group := func(id dc.GroupID, prefer dc.NodeID) viewGroup {
+		return viewGroup{id: id, leader: 1, prefer: prefer, settled: true, desired: ids(1, 2)}
+	}
+	v := &view{nodes: nodes, groups: []viewGroup{group(2, 0), group(3, 0), group(4, 2)}}
+	if moves := v.spread(); moves != nil {
+		t.Errorf("got %v, want no move", moves)
+	}
+}
+
+func TestReplicasLeaveANodeThatStaysFull(t *testing.T) {
+	full, longFull := viewNode{id: 3, up: true, full: true}, viewNode{id: 3, up: true, full: true, longFull: true}
+	for _, tt := range []struct {
+		name  string
+		nodes []viewNode
+		want  []placement
+	}{
+		{"within the grace", []viewNode{up(1), up(2), full, up(4)}, nil},
+		{"after it", []viewNode{up(1), up(2), longFull, up(4)}, []placement{{5, 0, ids(1, 2, 4)}}},
+		{"the other is full too", []viewNode{up(1), up(2), longFull, {id: 4, up: true, full: true}}, nil},
+	} {
+		v := &view{nodes: tt.nodes, groups: []viewGroup{{id: 5, want: 3, leader: 1, settled: true, desired: ids(1, 2, 3)}}}
+		if diff := cmp.Diff(v.place(), tt.want, cmp.AllowUnexported(placement{})); diff != "" {
+			t.Errorf("%s: %s", tt.name, diff)
+		}
+	}
+}

@@ -43,7 +43,7 @@ var (
 	nodeMemoryUsed   = ofNode("dc_node_memory_used_bytes", "Memory that is not available to new programs.")
 	nodeDisk         = ofNode("dc_node_disk_bytes", "Size of the filesystem of the node's directory.")
 	nodeDiskFree     = ofNode("dc_node_disk_free_bytes", "Free space of that filesystem.")
-	nodeDiskReserve  = ofNode("dc_node_disk_reserve_bytes", "Free space below which writes are refused.")
+	nodeDiskReserve  = ofNode("dc_node_disk_reserve_bytes", "Free space below which the node is full.")
 	nodeDiskRead     = ofNode("dc_node_disk_read_bytes_total", "Bytes read from the device of the node's directory.")
 	nodeDiskWritten  = ofNode("dc_node_disk_written_bytes_total", "Bytes written to that device.")
 	nodeReceived     = ofNode("dc_node_network_receive_bytes_total", "Bytes received by the network devices.")

@@ -37,6 +37,9 @@ func (r *replicas) aside(g dc.GroupID) (path string, err error) {
 // rebuilt before it applies or answers anything.
 func (r *replicas) openShard(m *member, rec *dcpb.MetaMapGroup) error {
 	dir, raft := filepath.Join(m.dir, "shard"), filepath.Join(m.dir, "raft")
+	if err := os.RemoveAll(filepath.Join(m.dir, discardedDir)); err != nil {
+		return err
+	}
 	alone := len(rec.Nodes) < 2
 	err := r.tryShard(m, dir, alone)
 	if err == nil || !damage(err) {
@@ -70,7 +73,7 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 	var used atomic.Bool
 	m.shard, err = storage.Open(dir, m.kind.Machine(), storage.Config{
 		Log: r.log.With("group", m.id.String()), CacheBytes: m.kind.CacheBytes, WriteAfter: m.kind.WriteAfter,
-		BootID: r.bootID, MakeRoom: r.makeRoom,
+		BootID: r.bootID, MakeRoom: r.makeRoom, Full: r.full,
 		Fatal: func(err error) {
 			if used.Load() {
 				r.fatal(err)
@@ -125,7 +128,7 @@ func (r *replicas) rebuild(m *member, cause error) bool {
 
 // damage tells whether err is about what is in the files, and not about getting at them: no room, no permission, another process.
 func damage(err error) bool {
-	if _, of := errors.AsType[syscall.Errno](err); of || strings.Contains(err.Error(), "directory lock") {
+	if _, of := errors.AsType[syscall.Errno](err); of || isShortage(err) || strings.Contains(err.Error(), "directory lock") {
 		return false
 	}
 	_, fault := errors.AsType[*storage.Fault](err)

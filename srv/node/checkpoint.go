@@ -25,8 +25,8 @@ func (n *Node) checkpointMeta(ctx context.Context) {
 		applied := m.shard.Applied()
 		due := applied == before && applied > m.shard.Durable().Index
 		before = applied
-		if !due || m.right() != nil || n.space.check() != nil { // a checkpoint that fails stops the shard
-			return
+		if !due || m.right() != nil || n.space.isFull() || descriptorShortage(descriptorReserve) != "" {
+			return // a checkpoint that fails stops the shard
 		}
 		if err := m.shard.Checkpoint(); err != nil {
 			n.log.Info("cannot checkpoint the replica of meta", "err", err)

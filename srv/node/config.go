@@ -219,9 +219,9 @@ func (c *Config) fill() error {
 		c.Now = time.Now
 	}
 	if c.Fatal == nil {
-		log, reexec := c.Log, c.Reexec
+		log, reexec, dir, reserve := c.Log, c.Reexec, c.Dir, c.ReserveBytes
 		c.Fatal = func(err error) {
-			if reexec != nil && isShortage(err) {
+			if reexec != nil && (isShortage(err) || startShortage(dir, reserve) != "") {
 				log.Error("fatal error: the daemon starts again, and waits until it can write", "err", err)
 				err = reexec()
 			}

@@ -35,7 +35,7 @@ func (n *Node) openGuard(g *gate) error {
 }
 
 func checkProbe(_ context.Context, c *guard.Call, req *dcpb.ClockRequest) error {
-	if c.Worker && (req.ConfirmGroup != 0 || req.Stopping) {
+	if c.Worker && (req.ConfirmGroup != 0 || req.MeasureGroup != 0 || req.Stopping) {
 		return dc.Errorf(dc.Denied, "probe", "", "a worker has no replica to confirm or to mark")
 	}
 	return nil

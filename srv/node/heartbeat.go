@@ -70,7 +70,7 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 	req := &dcpb.MetaHeartbeatRequest{Cpus: uint32(runtime.NumCPU()), Cursor: cursor}
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
 	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
-	req.Full = n.space.state.Load().full != nil
+	req.Full = n.space.isFull()
 	req.Notices, req.Certificate = n.notices(), n.certs.report()
 	req.Store = n.trees.store.Usage()
 	req.Blocks = uint64(req.Store.Blocks)

@@ -203,7 +203,7 @@ func (n *Node) open() (net.Listener, error) {
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
-		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom,
+		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom, full: n.space.isFull,
 	}
 	n.metrics.watch(n)
 	both := registrars{n.server, carried, n.local}
@@ -250,6 +250,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.register(ctx) })
 	n.loops.Go(func() { n.format.resolve(ctx, n.meta.FormatVersion) })
 	n.loops.Go(func() { n.space.watch(ctx) })
+	n.loops.Go(func() { n.discardOutdatedStates(ctx) })
 	n.loops.Go(func() { n.compare(ctx) })
 	n.loops.Go(func() { n.scrubReplicas(ctx) })
 	n.loops.Go(func() { n.reviveReplicas(ctx) })

@@ -49,6 +49,9 @@ func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.Cl
 		m, ok := p.n.replicas.member(dc.GroupID(req.ConfirmGroup))
 		reply.Confirmed = ok && m.group.ReadBarrier(ctx) == nil
 	}
+	if req.MeasureGroup != 0 {
+		reply.StateBytes = p.n.measureForFollower(ctx, dc.GroupID(req.MeasureGroup))
+	}
 	if req.Locate != nil {
 		reply.Addresses = p.n.directory.locate(req.Locate.Nodes)
 	}

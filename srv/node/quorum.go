@@ -52,8 +52,9 @@ func (l leaderless) lost() bool {
 func (n *Node) watchQuorums(ctx context.Context) {
 	every(ctx, quorumEvery, func() {
 		led := map[dc.GroupID]bool{}
+		follows := n.space.check() == nil // a node that cannot store a new term does not learn of its leader
 		for _, m := range n.replicas.all() {
-			if leader, _ := m.group.Leader(); leader != 0 || n.votesIn(m) {
+			if leader, _ := m.group.Leader(); leader != 0 || follows && n.votesIn(m) {
 				led[m.id] = leader != 0
 			}
 		}

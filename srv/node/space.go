@@ -186,7 +186,7 @@ func (s *space) measure() error {
 	s.state.Store(now)
 	switch {
 	case now.full != nil && before.full == nil:
-		s.log.Error("this node is full: it leads, stores and starts nothing that others can",
+		s.log.Error("this node is full: it gives up its leaderships, and takes no new data or tasks",
 			"dir", s.dir, "why", now.shortage)
 	case now.full == nil && before.full != nil:
 		s.log.Info("this node has space again", "dir", s.dir, "free_bytes", d.free.bytes)
@@ -221,6 +221,8 @@ func (s *space) sizes() (free, total uint64) {
 	now := s.state.Load()
 	return now.free.bytes, now.totalBytes
 }
+
+func (s *space) isFull() bool { return s.state.Load().full != nil }
 
 // checkReserve implements consensus.HostConfig.Reserve.
 func (s *space) checkReserve() (usableBytes uint64, err error) {
