@@ -91,7 +91,9 @@ func (g *Group) cutLogIfFull() {
 	}
 	g.wg.Go(func() {
 		defer g.cutting.Store(false)
-		_ = g.answer(g.raft.Snapshot()) // Raft's own look tries again
+		if g.host.cfg.MakeRoom() == nil {
+			_ = g.answer(g.raft.Snapshot()) // Raft's own look tries again
+		}
 	})
 }
 
@@ -103,5 +105,5 @@ func (g *Group) mayPull() error {
 	if usable, err := g.host.cfg.Reserve(); err != nil && (!g.lane.Needed() || usable < pullMarginBytes) {
 		return err
 	}
-	return nil
+	return g.host.cfg.MakeRoom()
 }

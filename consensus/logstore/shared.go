@@ -25,7 +25,7 @@ type SharedConfig struct {
 	// Fatal is called with an error of the disk and must not return in production: after a failed fsync nobody knows what is on it.
 	Fatal func(err error)
 	Log   *slog.Logger // default: discard
-	// MakeRoom, if set, is called when a write finds the disk full. Unless it fails, the write is repeated.
+	// MakeRoom, if set, may free space. It is called before each write, and once more if that finds the disk full.
 	MakeRoom func() error
 }
 
@@ -116,6 +116,9 @@ func OpenShared(cfg SharedConfig) (*Shared, error) {
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	if cfg.MakeRoom == nil {
+		cfg.MakeRoom = func() error { return nil }
 	}
 	s := &Shared{
 		cfg: cfg, wake: make(chan struct{}, 1), done: make(chan struct{}),
@@ -296,6 +299,7 @@ func (s *Shared) writeNextLocked() {
 func (s *Shared) write(b *batch) error {
 	s.began.Store(time.Now().UnixNano())
 	defer s.began.Store(0)
+	_ = s.cfg.MakeRoom() // the write may fit all the same
 	seal := record{kind: kindSeal}
 	// A lone marker stays in the segment of the write before it, even if that is full.
 	if len(b.ops) > 0 && s.end+int64(len(b.buf)+seal.size()) > s.cfg.SegmentBytes {
@@ -309,7 +313,7 @@ func (s *Shared) write(b *batch) error {
 		off += sealRecord(b.buf[off:], crc)
 	}
 	err := s.put(seg, b.buf)
-	if errors.Is(err, syscall.ENOSPC) && s.cfg.MakeRoom != nil && s.cfg.MakeRoom() == nil {
+	if errors.Is(err, syscall.ENOSPC) && s.cfg.MakeRoom() == nil {
 		err = s.put(seg, b.buf)
 	}
 	if err != nil {

@@ -44,9 +44,9 @@ func openBallast(nodeDir string) *ballast {
 
 func (b *ballast) path(piece int) string { return filepath.Join(b.dir, strconv.Itoa(piece)) }
 
-func (b *ballast) bytes() (sum uint64) {
-	for _, size := range b.pieces {
-		sum += size
+func (b *ballast) size() (sum amount) {
+	for _, bytes := range b.pieces {
+		sum = sum.plus(amount{bytes, 1})
 	}
 	return sum
 }

@@ -68,6 +68,7 @@ func (a amount) atMost(b amount, share uint64) amount {
 // A disk is one measurement of the file system.
 type disk struct {
 	free, reserve amount
+	ballast       amount // that can be released
 	totalBytes    uint64
 	readOnly      bool
 }
@@ -89,7 +90,9 @@ func measureDisk(dir string, reserveBytes uint64) (disk, error) {
 
 func (d disk) needsBallast() bool { return d.free.lacks(working.atMost(d.reserve, 2)) }
 
-func (d disk) exhausted() bool { return d.readOnly || d.free.lacks(floor.atMost(d.reserve, 4)) }
+func (d disk) exhausted() bool {
+	return d.readOnly || d.free.plus(d.ballast).lacks(floor.atMost(d.reserve, 4))
+}
 
 // margin is what must be free for a full node to have space again.
 func (d disk) margin() amount {
@@ -157,21 +160,22 @@ type space struct {
 func newSpace(dir, name string, reserve uint64, log *slog.Logger) (*space, error) {
 	s := &space{dir: dir, name: name, reserve: reserve, log: log, ballast: openBallast(dir)}
 	s.state.Store(&spaceState{})
-	return s, s.measure()
+	return s, s.measure(true)
 }
 
-// measure looks at the disk, and releases ballast if hardly anything is free.
-func (s *space) measure() error {
+// measure looks at the disk. With release, it deletes ballast if hardly anything is free.
+func (s *space) measure(release bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.measured.Store(time.Now().UnixNano())
 	d, err := measureDisk(s.dir, s.reserve)
-	for err == nil && d.needsBallast() && s.ballast.release() {
+	for release && err == nil && d.needsBallast() && s.ballast.release() {
 		d, err = measureDisk(s.dir, s.reserve)
 	}
 	if err != nil {
 		return err
 	}
+	d.ballast = s.ballast.size()
 	before, wanted := s.state.Load(), d.reserve
 	if before.full != nil {
 		wanted = d.margin()
@@ -181,7 +185,7 @@ func (s *space) measure() error {
 		now.full = dc.Errorf(dc.NoSpace, "write", s.name, "%s", now.shortage)
 	}
 	if !d.exhausted() {
-		now.usableBytes = d.free.bytes - floor.atMost(d.reserve, 4).bytes + s.ballast.bytes()
+		now.usableBytes = d.free.bytes + d.ballast.bytes - floor.atMost(d.reserve, 4).bytes
 	}
 	s.state.Store(now)
 	switch {
@@ -199,7 +203,7 @@ func (s *space) current() *spaceState {
 	last := s.measured.Load()
 	now := time.Now().UnixNano()
 	if (now-last > int64(spaceStale) || now < last) && s.measured.CompareAndSwap(last, now) {
-		_ = s.measure() // watch reports what fails
+		_ = s.measure(false) // watch reports what fails
 	}
 	return s.state.Load()
 }
@@ -207,7 +211,7 @@ func (s *space) current() *spaceState {
 // makeRoom releases ballast if the disk needs that at this moment: another program can fill it with one call. It fails
 // if a write through a memory map might still find no space, which would kill the process.
 func (s *space) makeRoom() error {
-	if d, err := measureDisk(s.dir, s.reserve); err != nil || !d.needsBallast() || s.measure() != nil {
+	if d, err := measureDisk(s.dir, s.reserve); err != nil || !d.needsBallast() || s.measure(true) != nil {
 		return nil // watch reports what fails
 	}
 	if d := s.state.Load(); d.free.lacks(least.atMost(d.reserve, 8)) {
@@ -257,8 +261,10 @@ func (s *space) checkOthers(nodes []uint64) error {
 // hear notes which nodes are full; the list is sorted.
 func (s *space) hear(nodes []uint64) { s.others.Store(&nodes) }
 
-// watch measures, and restores the ballast, until ctx ends.
+// watch measures, and restores the ballast, until ctx ends. It releases ballast for the small files that are written
+// without makeRoom, but only at the second look: a program that is still filling the disk would take it at once.
 func (s *space) watch(ctx context.Context) {
+	needed := false
 	look := func() {
 		s.mu.Lock()
 		if s.descriptors == "" {
@@ -267,9 +273,10 @@ func (s *space) watch(ctx context.Context) {
 			s.descriptors = descriptorShortage(2 * descriptorReserve)
 		}
 		s.mu.Unlock()
-		if err := s.measure(); err != nil {
+		if err := s.measure(needed); err != nil {
 			s.log.Warn("cannot measure the free space", "err", err)
 		}
+		needed = s.state.Load().needsBallast()
 		for ctx.Err() == nil && s.addBallast() {
 		}
 	}
