@@ -15,7 +15,12 @@ import (
 // program is recorded before main runs, which removes secrets from the environment.
 var program = reexec.Self()
 
-var began = time.Now()
+var began, firstLimit = time.Now(), descriptorLimit()
+
+func descriptorLimit() (limit syscall.Rlimit) {
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) // it fails only for an unknown resource
+	return limit
+}
 
 const (
 	// leastRun keeps a daemon that fails at once from restarting in a tight loop.
@@ -30,11 +35,16 @@ func reexecAfterFailure(ctx context.Context) error {
 	signal.Reset(os.Interrupt, syscall.SIGTERM) // as in runNode
 	time.Sleep(leastRun - time.Since(began))
 	for ctx.Err() == nil {
-		var limit syscall.Rlimit
-		if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil || limit.Max >= leastDescriptors {
-			return program.Exec()
+		limit := descriptorLimit()
+		if limit.Max < leastDescriptors {
+			time.Sleep(time.Second)
+			continue
 		}
-		time.Sleep(time.Second)
+		// Tasks get the soft limit that the daemon starts with. Exec restores the first one only if Go has raised it.
+		if firstLimit.Cur == firstLimit.Max {
+			_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: limit.Max, Max: limit.Max})
+		}
+		return program.Exec()
 	}
 	return errors.New("the daemon was told to stop, and does not start again")
 }
