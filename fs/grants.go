@@ -55,7 +55,13 @@ type grants struct {
 
 // afterCrash is for a task whose table of writable nodes was lost. A directory that it was in, or had open, is then
 // read-only for good, so refused is called when a change is refused for that reason alone.
-func (g *grants) afterCrash(refused func()) { g.refused, g.readable = refused, map[uint64]uint64{} }
+func (g *grants) afterCrash(refused func()) {
+	for grant, writable := range g.guest.Grants {
+		if writable && strings.HasPrefix(grant+"/", dataName+"/") {
+			g.refused, g.readable = refused, map[uint64]uint64{}
+		}
+	}
+}
 
 // noteReadable records the outcome of a lookup in dir, or of a grant if dir is 0, that was not writable.
 func (g *grants) noteReadable(dir uint64, out *fuse.EntryOut, st fuse.Status) fuse.Status {

@@ -33,7 +33,8 @@ type kernelCacher interface {
 // A taskServer knows which task it serves, and ends one that has lost something. datafs.FS is one, and describes the
 // methods.
 type taskServer interface {
-	BeginTask(a *work.Attempt, adopted, handedOver bool)
+	BeginTask(g *synth.Guest, handedOver bool)
+	SetAttempt(*work.Attempt)
 	SetLease(deadline time.Duration)
 	LoseDescriptor()
 }
@@ -63,7 +64,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	var tree fuse.RawFileSystem = d
 	task, _ := d.data.(taskServer)
 	if task != nil {
-		task.BeginTask(g.Attempt, g.Adopted, handedOver)
+		task.BeginTask(g, handedOver)
 	}
 	if len(g.Grants) > 0 {
 		granted := newGrants(d, g, state.Writable)
@@ -112,7 +113,7 @@ type Served struct {
 // SetAttempt says which attempt of a task uses the tree from now on. Nil, also after Close, says that it has ended.
 func (s *Served) SetAttempt(a *work.Attempt) {
 	if s.task != nil {
-		s.task.BeginTask(a, false, false)
+		s.task.SetAttempt(a)
 	}
 }
 

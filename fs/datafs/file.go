@@ -34,16 +34,9 @@ type handle struct {
 
 	drops       int        // of the inode, as of its open or last fsync; under inode.mu
 	lossesAdded uint64     // losses.added at its open
-	fenced      *task      // that counts it as having a fence; under FS.mu
+	task        *task      // nil outside tasks
+	fragile     bool       // task counts it; under FS.mu
 	mappable    marks.Slot // see losses.markMappable
-}
-
-// task gives the task whose connection the handle belongs to, or nil.
-func (h *handle) task() *task {
-	if h.view == nil {
-		return nil
-	}
-	return h.view.task.Load()
 }
 
 // condition is what the handle's writes are conditioned on.
@@ -83,9 +76,9 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, h := range mine {
-		if h.fenced == nil {
-			h.fenced = h.task()
-			err = cmp.Or(err, h.fenced.countFenced(1))
+		if !h.fragile {
+			h.fragile = true
+			err = cmp.Or(err, h.task.countFragile(1))
 		}
 		h.fence.Store(&fence)
 	}
@@ -226,8 +219,12 @@ func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
 	h.inode.mu.Lock()
 	h.drops, h.lossesAdded = h.inode.drops, f.losses.added.Load()
 	h.inode.mu.Unlock()
+	if f.guest || h.writable || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
+		h.task = f.taskOf(h.opener)
+	}
 	if !f.guest && flags&unix.O_ACCMODE == unix.O_RDWR {
-		h.mappable = f.losses.markMappable(mappableFile{h.inode.ino, h.opener})
+		h.mappable, h.fragile = f.losses.markMappable(h.inode.ino, h.task.id()), true
+		_ = h.task.countFragile(1) // without the mark, only a task that still runs is ended
 	}
 	h.appends = h.writable && flags&unix.O_APPEND != 0
 	if f.guest && h.writable {
@@ -353,9 +350,16 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 
 // Write implements fuse.RawFileSystem.
 func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+	if in.WriteFlags&fuse.WRITE_CACHE == 0 {
+		return f.write(cancel, in, data)
+	}
+	// These stores were acknowledged long ago, and the kernel sends them only once.
+	ino, by := file.Ino(in.NodeId), f.task.Load().id()
+	slot, _ := f.losses.table.Put(0, by.mark(markDirty, uint64(ino)))
+	defer f.losses.table.Remove(slot)
 	n, st := f.write(cancel, in, data)
-	if in.WriteFlags&fuse.WRITE_CACHE != 0 && int(n) < len(data) {
-		f.losePages(file.Ino(in.NodeId))
+	if int(n) < len(data) {
+		f.losePages(ino, by)
 	}
 	return n, st
 }
@@ -455,8 +459,8 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.mu.Lock()
 	h := f.handles[in.Fh]
 	delete(f.handles, in.Fh)
-	if h != nil {
-		_ = h.fenced.countFenced(-1) // a mark too many is safe
+	if h != nil && h.fragile {
+		_ = h.task.countFragile(-1) // a mark too many is safe
 	}
 	f.mu.Unlock()
 	if h == nil {

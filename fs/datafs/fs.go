@@ -51,11 +51,11 @@ type Config struct {
 type FS struct {
 	fuse.RawFileSystem // ENOSYS for what is not here
 	*shared
-	door   *synth.Door
-	guest  bool
-	keeps  atomic.Bool // its kernel is made promises
-	kernel *kernelCache
-	task   atomic.Pointer[task] // see BeginTask
+	Attempts // of the task that the connection belongs to
+	door     *synth.Door
+	guest    bool
+	keeps    atomic.Bool // its kernel is made promises
+	kernel   *kernelCache
 
 	snapshots *snapshotFS
 
@@ -77,6 +77,7 @@ type shared struct {
 	writeback  Writeback     // nil: the service has none
 	deferred   deferredFiles
 	losses     *losses
+	hostTasks  atomic.Pointer[HostTasks]
 	twinBytes  atomic.Int64
 	pages      pageDropper
 	walker     pathWalker
@@ -136,9 +137,8 @@ func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
 	f.kernels.remove(f.kernel)
-	defer f.losses.table.Close()
 	defer f.blocks.close()
-	f.losses.dismissOpen()
+	f.losses.dismissUnmapped()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
 
@@ -257,8 +257,8 @@ func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 		f.kernel.heard(h)
 		ctx = context.WithValue(ctx, byKernel{}, f.kernel)
 	}
-	if t := f.task.Load(); t != nil {
-		ctx = file.WithAuthor(ctx, t)
+	if author := f.authorOf(h.Pid); author != nil {
+		ctx = file.WithAuthor(ctx, author)
 	}
 	return f.withGroups(ctx)
 }

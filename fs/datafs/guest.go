@@ -54,7 +54,7 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 // leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door)
-	g.guest, g.inherited, g.kernel.limit = true, left, maxGuest
+	g.guest, g.inherited, g.kernel.limit, g.of = true, left, maxGuest, f.losses
 	return g, g.leave
 }
 
@@ -78,10 +78,11 @@ func (f *FS) leave() map[uint64]uint32 {
 	safe := true
 	for fh, h := range f.handles {
 		ctx, _ := h.inode.asUser(ctx)
-		h.fenced = nil // the next daemon must learn of it
-		if h.writable && h.told(ctx, h.inode.sync(ctx)) != nil {
+		h.fragile = false // the next daemon must learn of it
+		if h.writable && h.told(ctx, h.inode.handOver(ctx)) != nil {
 			safe = false
 		} else if h.writable && h.condition().IsZero() {
+			_ = h.inode.sync(ctx) // if that fails, the next fsync goes through the whole file
 			left[fh] = h.flags
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})

@@ -312,7 +312,7 @@ func (n *inode) writeFrom(
 		if err != nil {
 			return err
 		}
-		if _, err := h.task().Lease(); err != nil {
+		if _, err := h.task.Lease(); err != nil {
 			return err
 		}
 		if err := n.expectWrite(guarded, fence); err != nil {
@@ -394,7 +394,7 @@ func (n *inode) take(
 	}
 	n.mtime, n.writer, n.writtenBy, n.fence = now.UnixNano(), who, h.by, fence
 	if h.view != nil { // the daemon's own writes are acknowledged only when they are published
-		n.markLocked(h.task())
+		n.markLocked(h.task)
 	}
 	n.accountLocked()
 	if n.dirty.bytes >= flushFrom {

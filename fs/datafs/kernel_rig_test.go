@@ -58,8 +58,8 @@ func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.Di
 type countedNode struct {
 	*fs.Mounted
 	probe
-	data  string
-	files *datafs.FS
+	data             string
+	files, lastGuest *datafs.FS
 }
 
 func mountCounted(t *testing.T, service datafs.Service) *countedNode {
@@ -75,6 +75,7 @@ func mountCounted(t *testing.T, service datafs.Service) *countedNode {
 	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.probe}, KillPriv: true}
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
 		guest, leave := data.Guest(door, left)
+		n.lastGuest = guest.(*datafs.FS)
 		return countedFS{guest.(*datafs.FS), &n.probe}, leave
 	}
 	var err error
@@ -108,6 +109,7 @@ type taskMount struct {
 	device int
 	guest  *synth.Guest
 	served *fs.Served
+	files  *datafs.FS
 }
 
 func (n *countedNode) task(t *testing.T, grants map[string]bool) *taskMount {
@@ -133,7 +135,7 @@ func (m *taskMount) serve(t *testing.T, n *countedNode, left []byte) {
 	t.Helper()
 	served, err := n.Serve(m.device, m.guest, left, func(bool) error { return nil })
 	check(t, err)
-	m.served = served
+	m.served, m.files = served, n.lastGuest
 }
 
 // listed opens and lists a directory, and gives its names or the error.

@@ -179,7 +179,7 @@ func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 func (h *handle) guard(ctx context.Context) (context.Context, error) {
 	ctx, err := h.checkLocks(ctx)
 	if err != nil {
-		h.task().end(lostLocks)
+		h.task.end(lostLocks)
 	}
 	return ctx, err
 }

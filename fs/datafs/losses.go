@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"maps"
 	"os"
@@ -18,13 +19,13 @@ import (
 	"missingos/srv/dc/work"
 )
 
-// The kinds of marks. Each names an attempt of a task, or none for the node's own mount.
+// The kinds of marks. Each names an attempt of a task, or none for programs outside tasks.
 const (
 	markTask     = 1 + iota // the task is served; Value is task.restarted, and the flags are those of task.go
 	markEnded               // the task was ended for reasons[Value]
 	markDirty               // the inode Value has buffered writes
 	markDropped             // it had writes that were dropped, and no fsync has said so
-	markMappable            // it is open for reading and writing on the node's own mount; Job is the opener's thread
+	markMappable            // it is open for reading and writing on the node's own mount
 )
 
 const flagUnnoticed = 1 // of markDropped: see fileLoss.unnoticed
@@ -36,7 +37,7 @@ const (
 
 var errDaemonEnded = errors.New("the node's daemon ended before it had stored them")
 
-// An attemptID names an attempt of a task. The zero value stands for all programs on the node's own mount.
+// An attemptID names an attempt of a task. The zero value stands for all programs outside tasks.
 type attemptID struct {
 	taskID
 	number uint32
@@ -59,9 +60,8 @@ func (id attemptID) mark(kind uint16, value uint64) marks.Mark {
 // files, and through its table the daemon. Its lock comes after inode.mu and task.mu.
 type losses struct {
 	// Set by Recover.
-	table   *marks.Table
-	kill    func(*work.Attempt)
-	scanned chan struct{} // closed when guessed losses have been checked; nil if there were none
+	table *marks.Table
+	kill  func(*work.Attempt)
 
 	log       *slog.Logger
 	fileCount atomic.Int64 // of files, so that calls need no lock while there is no loss
@@ -73,7 +73,7 @@ type losses struct {
 	running  map[attemptID]*task
 	earlier  map[attemptID]earlierTask // served by an earlier daemon, and not by this one yet
 	endings  map[taskID]ending         // the last attempt of each task that was ended for a loss
-	mappable map[marks.Slot]mappableFile
+	mappable map[marks.Slot]*mappableFile
 }
 
 // A fileLoss is writes of one writer to one file that were dropped.
@@ -85,7 +85,6 @@ type fileLoss struct {
 	unnoticed bool
 	warned    bool // an fsync of the writer had failed before the writes were dropped
 	reported  bool // by an fsync of somebody else
-	guessed   bool // it stands for stores to a mapping that may not exist
 	// fence is the token for which the writes were refused, if that is why, and number counts all losses up to this
 	// one.
 	fence  dc.Fence
@@ -107,7 +106,7 @@ type ending struct {
 func newLosses(log *slog.Logger) *losses {
 	return &losses{
 		log: log, kill: func(*work.Attempt) {}, files: map[file.Ino][]*fileLoss{}, running: map[attemptID]*task{},
-		earlier: map[attemptID]earlierTask{}, endings: map[taskID]ending{}, mappable: map[marks.Slot]mappableFile{},
+		earlier: map[attemptID]earlierTask{}, endings: map[taskID]ending{}, mappable: map[marks.Slot]*mappableFile{},
 	}
 }
 
@@ -116,32 +115,21 @@ func sinceBoot() time.Duration { return time.Duration(synth.FirstNumber()) }
 // Recover learns what the previous daemon has lost from the file at path, and keeps that file for the next one. Call it
 // before the first request. kill must end a task without waiting for it; [FS.Lost] then gives the reason. If the file
 // cannot be written, as on a full disk, writes are published before they are acknowledged.
-func (f *FS) Recover(path string, kill func(*work.Attempt)) error {
+// Close the result last, when write-back has stopped too.
+func (f *FS) Recover(path string, kill func(*work.Attempt)) (io.Closer, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	l := f.losses
 	table, left, err := marks.Open(path, string(boot))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	l.table, l.kill = table, kill
-	var guesses []mappableFile
+	f.losses.table, f.losses.kill = table, kill
 	for slot, m := range left {
-		if m.Kind == markMappable {
-			guesses = append(guesses, mappableFile{file.Ino(m.Value), uint32(m.Job)})
-		}
-		l.recover(slot, m)
+		f.losses.recover(slot, m)
 	}
-	if len(guesses) > 0 { // in the background, since a process's maps may be locked while it waits for this daemon
-		l.scanned = make(chan struct{})
-		f.done.Go(func() {
-			defer close(l.scanned)
-			l.dismiss(unmapped(guesses))
-		})
-	}
-	return nil
+	return table, nil
 }
 
 func (l *losses) recover(slot marks.Slot, m marks.Mark) {
@@ -150,7 +138,7 @@ func (l *losses) recover(slot marks.Slot, m marks.Mark) {
 	switch {
 	case at != 0 && sinceBoot()-at > keepTasksFor:
 	case m.Kind == markMappable:
-		l.add(ino, fileLoss{cause: errMappingCut, guessed: true})
+		l.add(ino, fileLoss{by: id, cause: errMappingCut})
 	case m.Kind == markDirty:
 		l.log.Error("written data was lost when the previous daemon ended", "inode", m.Value, "job", m.Job)
 		l.add(ino, fileLoss{by: id, cause: errDaemonEnded})
@@ -162,7 +150,7 @@ func (l *losses) recover(slot marks.Slot, m marks.Mark) {
 		l.noteEnding(id, reasons[m.Value%uint64(len(reasons))], at)
 	case m.Kind == markTask && m.Flags&(flagDeferred|flagUnsafe) != 0:
 		l.noteEnding(id, lostByCrash, sinceBoot())
-	case m.Kind == markTask && m.Flags&flagFenced != 0:
+	case m.Kind == markTask && m.Flags&flagFragile != 0:
 		l.noteEnding(id, lostDescriptor, sinceBoot())
 	case m.Kind == markTask:
 		if at == 0 {
@@ -187,10 +175,14 @@ func (f *FS) Lost(a *work.Attempt) (reason string) {
 
 // Uncommitted tells whether write-back still holds changes of an attempt of a task.
 func (f *FS) Uncommitted(a *work.Attempt) bool {
-	f.losses.mu.Lock()
-	t := f.losses.running[idOf(a)]
-	f.losses.mu.Unlock()
+	t := f.losses.find(idOf(a))
 	return t != nil && t.defers()
+}
+
+func (l *losses) find(id attemptID) *task {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.running[id]
 }
 
 // noteEnding keeps the first reason for the latest attempt.
@@ -219,7 +211,7 @@ func (l *losses) add(ino file.Ino, loss fileLoss) {
 	} else {
 		was := l.files[ino][i]
 		loss.slot, loss.unnoticed = was.slot, loss.unnoticed || was.unnoticed
-		loss.warned, loss.guessed = loss.warned && was.warned, loss.guessed && was.guessed
+		loss.warned = loss.warned && was.warned
 		if was.fence != loss.fence {
 			loss.fence = dc.Fence{}
 		}
@@ -238,7 +230,7 @@ func (l *losses) add(ino file.Ino, loss fileLoss) {
 // A descriptor whose fencing token was refused fails for good by itself. It does not disturb those that were open
 // beside it or have another token, which belong to the lock's later holders.
 func (l *losses) report(h *handle) (cause error) {
-	caller, fence := h.task().id(), h.condition()
+	caller, fence := h.task.id(), h.condition()
 	l.remove(h.inode.ino, func(loss *fileLoss) bool {
 		if !loss.fence.IsZero() && fence != loss.fence && (!fence.IsZero() || h.lossesAdded < loss.number) {
 			return false

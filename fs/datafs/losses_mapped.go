@@ -1,13 +1,10 @@
 package datafs
 
 import (
-	"context"
 	"errors"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -16,26 +13,26 @@ import (
 )
 
 // Stores to a mapping of the node's own mount stay in the kernel, and are lost with the mount. The kernel does not tell
-// of mappings, so every file that could be mapped for writing is marked. When the mount is gone, /proc shows for most
-// of them that they were not.
+// of mappings, so every file that could be mapped for writing is marked. A daemon that stops cleanly looks in /proc,
+// and removes the marks of the files that were mapped neither before nor after it unmounted.
 
 var errMappingCut = errors.New("the file may have been mapped for writing when the node's daemon ended")
 
 // A mappableFile is open for reading and writing on the node's own mount.
 type mappableFile struct {
-	ino    file.Ino
-	opener uint32 // a thread
+	ino      file.Ino
+	unmapped bool // as of PrepareUnmount
 }
 
-func (l *losses) markMappable(f mappableFile) marks.Slot {
-	slot, err := l.table.Put(0, marks.Mark{Kind: markMappable, Job: uint64(f.opener), Value: uint64(f.ino)})
+func (l *losses) markMappable(ino file.Ino, by attemptID) marks.Slot {
+	slot, err := l.table.Put(0, by.mark(markMappable, uint64(ino)))
 	if err != nil {
-		l.log.Warn("cannot record that a file may be mapped", "inode", uint64(f.ino), "err", err)
+		l.log.Warn("cannot record that a file may be mapped", "inode", uint64(ino), "err", err)
 	}
 	if slot != 0 {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.mappable[slot] = f
+		l.mappable[slot] = &mappableFile{ino: ino}
 	}
 	return slot
 }
@@ -46,40 +43,44 @@ func (l *losses) unmarkMappable(slot marks.Slot) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.mappable, slot)
-	l.table.Remove(slot)
+	l.unmarkMappableLocked(slot)
 }
 
-// dismiss forgets the losses that were only guessed for these files.
-func (l *losses) dismiss(inos map[file.Ino]bool) {
-	for ino := range inos {
-		l.remove(ino, func(loss *fileLoss) bool { return loss.guessed })
+func (l *losses) unmarkMappableLocked(slot marks.Slot) {
+	if l.mappable[slot] != nil {
+		delete(l.mappable, slot)
+		l.table.Remove(slot)
 	}
 }
 
-// awaitScan keeps an fsync from reporting a loss that is about to be dismissed.
-func (l *losses) awaitScan(ctx context.Context, ino file.Ino) {
-	if l.scanned != nil && l.has(ino, func(loss *fileLoss) bool { return loss.guessed }) {
-		select {
-		case <-l.scanned:
-		case <-ctx.Done():
+// PrepareUnmount notes which open files are not mapped, so that their next fsync need not fail.
+func (f *FS) PrepareUnmount() {
+	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
+}
+
+// dismissUnmapped follows the unmount.
+func (l *losses) dismissUnmapped() {
+	l.eachUnmapped(func(slot marks.Slot, m *mappableFile) {
+		if m.unmapped {
+			l.unmarkMappableLocked(slot)
 		}
-	}
+	})
 }
 
-// dismissOpen is for a daemon that stops, and whose mount is gone. The openers may have exited when the next one
-// starts.
-func (l *losses) dismissOpen() {
+// eachUnmapped calls fn under the lock for the mappable files that no process has mapped shared.
+func (l *losses) eachUnmapped(fn func(marks.Slot, *mappableFile)) {
 	l.mu.Lock()
-	open := maps.Clone(l.mappable)
+	none := len(l.mappable) == 0
 	l.mu.Unlock()
-	if len(open) == 0 {
+	if none {
 		return
 	}
-	harmless := unmapped(slices.Collect(maps.Values(open)))
-	for slot, f := range open {
-		if harmless[f.ino] {
-			l.unmarkMappable(slot)
+	mapped := sharedMappings()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for slot, m := range l.mappable {
+		if !mapped[m.ino] {
+			fn(slot, m)
 		}
 	}
 }
@@ -91,25 +92,17 @@ var (
 	sharedMemory = regexp.MustCompile(`^(/dev/|/SYSV|/memfd:|[^/])`)
 )
 
-// unmapped gives the files whose openers all still run, and that no process has mapped shared.
-func unmapped(files []mappableFile) map[file.Ino]bool {
+// sharedMappings gives the inode numbers that are mapped shared. Some may be of other file systems.
+func sharedMappings() map[file.Ino]bool {
 	inos := map[file.Ino]bool{}
-	for _, f := range files {
-		inos[f.ino] = true
-	}
 	lists, _ := filepath.Glob("/proc/[0-9]*/maps")
 	for _, list := range lists {
 		text, _ := os.ReadFile(list)
 		for line := range strings.Lines(string(text)) {
 			if m := sharedMapping.FindStringSubmatch(line); m != nil && !sharedMemory.MatchString(m[2]) {
 				ino, _ := strconv.ParseUint(m[1], 10, 64)
-				delete(inos, file.Ino(ino))
+				inos[file.Ino(ino)] = true
 			}
-		}
-	}
-	for _, f := range files {
-		if _, err := os.Readlink("/proc/" + strconv.FormatUint(uint64(f.opener), 10) + "/exe"); err != nil {
-			delete(inos, f.ino)
 		}
 	}
 	return inos

@@ -3,6 +3,7 @@ package datafs_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -68,7 +69,9 @@ func newDaemon(t *testing.T, service datafs.Service) *daemon {
 func (d *daemon) recover(t *testing.T, marks []byte) *daemon {
 	t.Helper()
 	check(t, os.WriteFile(d.marks, marks, 0o600))
-	check(t, d.files.Recover(d.marks, func(a *work.Attempt) { d.killed.Store(a.Name(), true) }))
+	file, err := d.files.Recover(d.marks, func(a *work.Attempt) { d.killed.Store(a.Name(), true) })
+	check(t, err)
+	t.Cleanup(func() { check(t, file.Close()) })
 	return d
 }
 
@@ -127,7 +130,11 @@ func syncPath(t *testing.T, path string) error {
 // up.
 func dropAtClose(t *testing.T, s *failing, task *taskMount, name string) {
 	t.Helper()
-	fd := openOnce(t, task.data+name, unix.O_WRONLY|unix.O_CREAT)
+	loseByClosing(t, s, task, name, openOnce(t, task.data+name, unix.O_WRONLY|unix.O_CREAT))
+}
+
+func loseByClosing(t *testing.T, s *failing, task *taskMount, name string, fd int) {
+	t.Helper()
 	s.fail(dc.NoSpace)
 	check(t, pwrite(fd, "lost", 0))
 	wantErr(t, unix.Close(fd), unix.ENOSPC)
@@ -168,11 +175,38 @@ func TestALossOutlastsTheDaemon(t *testing.T) {
 func TestATaskDoesNotReadOldBytesInThePlaceOfItsLostWrites(t *testing.T) {
 	s := &failing{Service: datatest.New(t, 1).Client(1)}
 	d := startDaemon(t, s, nil)
+	batch, service := d.run(t, 1, 1), d.guest(t, &synth.Guest{Attempt: &work.Attempt{Job: 2, Number: 1}, Service: true})
+	for name, task := range map[string]*taskMount{"/batch": batch, "/service": service} {
+		dropAtClose(t, s, task, name)
+		_, err := unix.Pread(open(t, task.data+name, unix.O_RDONLY, 0), make([]byte, 4), 0)
+		wantErr(t, err, unix.EIO)
+	}
+	d.wantLost(t, batch, "")
+	d.wantKilled(t, service, "went on to read")
+}
+
+func TestEndingATaskDropsNoWriteOfAnother(t *testing.T) {
+	s := &failing{Service: datatest.New(t, 1).Client(1)}
+	d := startDaemon(t, s, nil)
+	ended, healthy := d.run(t, 1, 1), d.run(t, 2, 1)
+	const flags = unix.O_CREAT | unix.O_WRONLY | unix.O_APPEND
+	first, second := open(t, ended.data+"/f", flags, 0o644), open(t, healthy.data+"/f", flags, 0o644)
+	check(t, errors.Join(pwrite(first, "a", 0), pwrite(second, "b", 0)))
+	ended.files.LoseDescriptor()
+	wantErr(t, pwrite(first, "refused", 0), unix.ESTALE)
+	check(t, unix.Fsync(second))
+	wantContent(t, d.data+"/f", "ab")
+}
+
+func TestALossIsKeptForAFileThatGotItsNameLater(t *testing.T) {
+	s := &failing{Service: datatest.New(t, 1).Client(1)}
+	d := startDaemon(t, s, nil)
 	task := d.run(t, 1, 1)
-	dropAtClose(t, s, task, "/f")
-	_, err := unix.Pread(open(t, task.data+"/f", unix.O_RDONLY, 0), make([]byte, 4), 0)
-	wantErr(t, err, unix.EIO)
-	d.wantKilled(t, task, "went on to read")
+	fd := openOnce(t, task.data, unix.O_TMPFILE|unix.O_WRONLY)
+	path := fmt.Sprint("/proc/self/fd/", fd)
+	check(t, unix.Linkat(unix.AT_FDCWD, path, unix.AT_FDCWD, task.data+"/f", unix.AT_SYMLINK_FOLLOW))
+	loseByClosing(t, s, task, "/f", fd)
+	wantErr(t, syncPath(t, d.data+"/f"), unix.EIO)
 }
 
 func TestEveryOpenDescriptorReportsAnAppendWhoseOutcomeIsUnknown(t *testing.T) {
@@ -286,7 +320,8 @@ func TestAfterACrashWithoutMarksAnFsyncEndsTheTask(t *testing.T) {
 func TestWritesAreNotBufferedIfTheyCannotBeMarked(t *testing.T) {
 	s := &failing{Service: datatest.New(t, 1).Client(1)}
 	n := mountCounted(t, s)
-	check(t, n.files.Recover(t.TempDir()+"/absent/marks", nil))
+	_, err := n.files.Recover(t.TempDir()+"/absent/marks", nil)
+	check(t, err)
 	fd := open(t, n.data+"/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
 	s.fail(dc.NoSpace)
 	wantErr(t, pwrite(fd, "refused", 0), unix.ENOSPC)

@@ -126,6 +126,11 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	if n := f.open(a.Ino); n != nil {
+		n.mu.Lock()
+		n.nameless = false
+		n.mu.Unlock()
+	}
 	fillEntry(out, f.saw(a))
 	return fuse.OK
 }

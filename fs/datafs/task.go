@@ -25,64 +25,42 @@ const (
 // reasons numbers them for markEnded. Add new ones at the end.
 var reasons = []string{lostByCrash, lostUnknown, lostByWriteback, lostAndRead, lostDescriptor, lostLocks, lostLease}
 
+var errTaskOver = dc.Errorf(dc.Stale, "", "", "the task that made the change has ended, and may run elsewhere")
+
 // The flags of markTask.
 const (
 	flagParked   = 1 << iota // its daemon has stopped cleanly
 	flagUnsafe               // and could not publish its writes
 	flagDeferred             // write-back holds changes of it
-	flagFenced               // it has a descriptor with a fencing token, which no other daemon knows
+	flagFragile              // see task.countFragile
 	flagSurvivor             // see task.survivor
 	flagUnknown              // see task.unknown
 )
 
-// A task is the attempt that a connection serves. A nil task stands for the programs on the node's own mount.
+// A task is one attempt. A nil task stands for all programs outside tasks.
 type task struct {
 	losses    *losses
 	attempt   attemptID
 	restarted time.Duration // see file.Author
+	service   bool          // it is started again whenever it ends
 	survivor  bool          // a daemon has crashed under it, and its descriptors had nothing to lose
 	unknown   bool          // a daemon has crashed under it that kept no marks
 
 	deadline atomic.Int64 // of its lease, by sinceBoot; 0: not known
-	over     atomic.Bool  // it has ended or is being ended, so its changes are refused
+	over     atomic.Bool  // it has ended or is being ended, so its calls are refused
+	replaced atomic.Bool  // it may run elsewhere by now, so what it has buffered is refused too
 
-	mu               sync.Mutex
-	slot             marks.Slot
-	deferred, fenced int
-	flags            uint16 // flagParked and flagUnsafe
-	gone             bool
+	mu                sync.Mutex
+	slot              marks.Slot
+	deferred, fragile int
+	flags             uint16 // flagParked and flagUnsafe
+	gone              bool
 }
 
 var _ file.Author = (*task)(nil)
 
-// BeginTask says which attempt of a task a connection serves from now on; nil if the last has ended. adopted says that
-// an earlier daemon has served it, and handedOver that this one has stopped cleanly.
-func (f *FS) BeginTask(a *work.Attempt, adopted, handedOver bool) {
-	last := f.task.Load()
-	if last != nil && a != nil && last.attempt == idOf(a) {
-		return
-	}
-	if a != nil {
-		f.task.Store(f.losses.begin(idOf(a), adopted, handedOver))
-	}
-	if last != nil {
-		last.over.Store(true)
-		_ = last.update(func() { last.gone = true })
-	}
-}
-
-// SetLease says until when the connection's task may run, as a time since boot.
-func (f *FS) SetLease(deadline time.Duration) {
-	if t := f.task.Load(); t != nil {
-		t.deadline.Store(int64(deadline))
-	}
-}
-
-// LoseDescriptor ends the connection's task, which has used a descriptor that no daemon can serve any more.
-func (f *FS) LoseDescriptor() { f.task.Load().end(lostDescriptor) }
-
-func (l *losses) begin(id attemptID, adopted, handedOver bool) *task {
-	t := &task{losses: l, attempt: id}
+func (l *losses) begin(id attemptID, service, adopted, handedOver bool) *task {
+	t := &task{losses: l, attempt: id, service: service}
 	l.mu.Lock()
 	was, marked := l.earlier[id]
 	delete(l.earlier, id)
@@ -115,7 +93,7 @@ func (t *task) update(change func()) (err error) {
 		return nil
 	}
 	m := t.attempt.mark(markTask, uint64(t.restarted))
-	m.Flags = t.flags | flagIf(t.deferred > 0, flagDeferred) | flagIf(t.fenced > 0 && !t.gone, flagFenced) |
+	m.Flags = t.flags | flagIf(t.deferred > 0, flagDeferred) | flagIf(t.fragile > 0 && !t.gone, flagFragile) |
 		flagIf(t.survivor, flagSurvivor) | flagIf(t.unknown, flagUnknown)
 	t.slot, err = t.losses.table.Put(t.slot, m)
 	return err
@@ -150,32 +128,47 @@ func (t *task) end(reason string) {
 // park notes that this daemon serves the task no more. safe says that its open files have lost nothing.
 func (t *task) park(safe bool) {
 	if t != nil {
-		t.over.Store(true)
+		t.retire()
 		_ = t.update(func() { t.flags = flagParked | flagIf(!safe, flagUnsafe) }) // or it looks like a crash
 	}
 }
 
-// countFenced counts the descriptors that have a fencing token.
-func (t *task) countFenced(change int) error {
+func (t *task) retire() {
+	t.over.Store(true)
+	t.replaced.Store(true)
+}
+
+// countFragile counts the descriptors that no other daemon could serve, and whose loss the task might not notice.
+func (t *task) countFragile(change int) error {
 	if t == nil {
 		return nil
 	}
-	return t.update(func() { t.fenced += change })
+	return t.update(func() { t.fragile += change })
 }
 
 // Lease implements file.Author.
 func (t *task) Lease() (time.Duration, error) {
+	left, err := t.bufferLease()
+	if t != nil && t.over.Load() {
+		return 0, errTaskOver
+	}
+	return left, err
+}
+
+// bufferLease is Lease for writes that were acknowledged. They are still published for a task that is being ended,
+// since others may share their buffer.
+func (t *task) bufferLease() (left time.Duration, _ error) {
 	if t == nil {
 		return 0, nil
 	}
-	var left time.Duration
-	if deadline := t.deadline.Load(); deadline != 0 && !t.over.Load() {
+	if deadline := t.deadline.Load(); deadline != 0 && !t.replaced.Load() {
 		if left = time.Duration(deadline) - sinceBoot(); left <= 0 {
 			t.end(lostLease)
+			t.retire()
 		}
 	}
-	if t.over.Load() {
-		return 0, dc.Errorf(dc.Stale, "", "", "the task that made the change has ended, and may run elsewhere")
+	if t.replaced.Load() {
+		return 0, errTaskOver
 	}
 	return left, nil
 }
@@ -221,7 +214,7 @@ type tasks []*task
 
 func (ts tasks) Lease() (least time.Duration, _ error) {
 	for _, t := range ts {
-		left, err := t.Lease()
+		left, err := t.bufferLease()
 		if err != nil {
 			return 0, err
 		}

@@ -79,6 +79,9 @@ func (n *inode) authorLocked() file.Author {
 func (n *inode) noteDropLocked(cause error) {
 	kind := dc.KindOf(cause)
 	expected := kind == dc.Stale || kind == dc.Denied // its writers know that they must read the file again
+	if slices.ContainsFunc(n.writers, func(w writer) bool { return w.task != nil && w.task.replaced.Load() }) {
+		expected = false
+	}
 	for _, w := range n.writers {
 		loss := fileLoss{by: w.task.id(), cause: cause, warned: w.warned, unnoticed: !expected && !w.warned}
 		if kind == dc.Stale {
@@ -96,8 +99,8 @@ func (n *inode) noteLossLocked(loss fileLoss) {
 }
 
 // losePages notes that stores to a mapping could not be written back. The kernel takes their pages to be clean.
-func (f *FS) losePages(ino file.Ino) {
-	loss := fileLoss{by: f.task.Load().id(), cause: errors.New("a mapped page was not written back")}
+func (f *FS) losePages(ino file.Ino, by attemptID) {
+	loss := fileLoss{by: by, cause: errors.New("a mapped page was not written back")}
 	n := f.open(ino)
 	if n == nil {
 		f.losses.add(ino, loss)
@@ -112,7 +115,7 @@ func (f *FS) losePages(ino file.Ino) {
 // last fsync, or earlier without any fsync saying so. Errors of write and close do not count as a report: programs
 // take those to concern one call.
 func (h *handle) fsync(ctx context.Context) error {
-	n, t := h.inode, h.view.task.Load()
+	n, t := h.inode, h.task
 	if t != nil && t.unknown {
 		t.end(lostUnknown)
 	}
@@ -120,7 +123,6 @@ func (h *handle) fsync(ctx context.Context) error {
 		return err
 	}
 	err := h.told(ctx, n.sync(ctx))
-	n.fs.losses.awaitScan(ctx, n.ino)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	cause := n.fs.losses.report(h)
@@ -137,12 +139,15 @@ func (h *handle) fsync(ctx context.Context) error {
 	return err
 }
 
-// checkRead ends a task that would otherwise read old bytes where it believes its own writes to be.
+// checkRead keeps a task from reading old bytes where it believes its own writes to be. A service is ended, since it
+// might not sync the file for minutes. Any other task would only meet the same full disk again, without using a retry.
 func (h *handle) checkRead() error {
-	t := h.view.task.Load()
+	t := h.task
 	if t == nil || !h.view.losses.unnoticed(h.inode.ino, t.attempt) {
 		return nil
 	}
-	t.end(lostAndRead)
+	if t.service {
+		t.end(lostAndRead)
+	}
 	return dc.Errorf(dc.Internal, "read", h.inode.ino.String(), "earlier writes of this task to the file were lost")
 }

@@ -24,9 +24,10 @@ type Guest struct {
 	Via    *dc.Delegation
 	// RootID is the host's id of the task's uid and gid 0, or 0 if the task has no user namespace.
 	RootID uint32
-	// Attempt is the task's, and Adopted says that an earlier daemon has served it. Optional.
-	Attempt *work.Attempt
-	Adopted bool
+	// Attempt is the task's. Adopted says that an earlier daemon has served it, and Service that it is started again
+	// whenever it ends. Optional.
+	Attempt          *work.Attempt
+	Adopted, Service bool
 }
 
 // NewGuestDoor makes the door of a task's connection.

@@ -121,7 +121,11 @@ func (a *Agent) Close(ctx context.Context, keep bool) {
 		}
 		left = slices.DeleteFunc(left, func(t *task) bool {
 			done := await(ctx, t.process.Done())
-			if done && t.process.Exit().Cause != shim.Lost { // it had ended by itself, and must not run again
+			if done {
+				a.flushFiles(ctx, t.attempt)
+			}
+			safe := done && (a.cfg.Uncommitted == nil || !a.cfg.Uncommitted(t.attempt))
+			if safe && t.process.Exit().Cause != shim.Lost { // it had ended by itself, and must not run again
 				t.tell(outcome(t.process.Exit(), nil))
 			}
 			return done

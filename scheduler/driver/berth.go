@@ -24,6 +24,8 @@ type berth struct {
 	conn  *shim.Conn // likewise
 	tree  Tree
 	tied  atomic.Bool
+
+	tracker Tracker // nil if there is none
 }
 
 // A vacancy is a berth whose task has ended.
@@ -114,9 +116,10 @@ func (p *Process) follow() {
 		if p.tree != nil {
 			if left := p.tree.Close(); !gone {
 				_ = os.WriteFile(p.path(treeFile), left, 0o600) // without it the task's open files are stale, as after a crash
-			} else if tree, ok := p.tree.(attemptTree); ok {
-				tree.SetAttempt(nil)
 			}
+		}
+		if gone && p.tracker != nil {
+			p.tracker.SetAttempt(nil)
 		}
 		if gone && !p.vacated {
 			p.inquire()
@@ -133,9 +136,7 @@ func (d *Driver) enter(p *Process) {
 	if tree, ok := p.tree.(timedTree); ok {
 		tree.SetTimers(p.timers)
 	}
-	if tree, ok := p.tree.(attemptTree); ok {
-		tree.SetAttempt(p.Task().Attempt)
-	}
+	p.track()
 	d.mu.Lock()
 	d.live[p.name] = p
 	if !p.Sandbox {

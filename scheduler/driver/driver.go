@@ -42,6 +42,8 @@ type Config struct {
 	Tree func(t *Task, device int, left []byte, tie func(bool) error) (Tree, error)
 	// Lost says why an attempt must count as lost however it has exited, or "". Such a task is killed. Optional.
 	Lost func(*work.Attempt) string
+	// Host gives the tracker of a task without a sandbox. A Tree may be one itself. Optional.
+	Host func(*Task) Tracker
 	// Data is /dc/data as an owner sees it, for images.
 	Data func(ctx context.Context, owner *work.Owner) fs.FS
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.

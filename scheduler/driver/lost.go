@@ -3,6 +3,7 @@ package driver
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,9 +19,9 @@ const (
 	strandedReason = "it has no sandbox, and had a file or directory open in /dc when its node's daemon ended"
 )
 
-// An attemptTree is a [Tree] that refuses the changes of a task whose lease has ended.
-type attemptTree interface {
-	SetAttempt(*work.Attempt)
+// A Tracker follows the tasks of one shim, and refuses the changes of one whose lease has ended.
+type Tracker interface {
+	SetAttempt(*work.Attempt) // nil: the last has ended
 	SetLease(deadline time.Duration)
 }
 
@@ -28,6 +29,28 @@ type attemptTree interface {
 func (d *Driver) Kill(a *work.Attempt) {
 	if p := d.process(a.Name()); p != nil {
 		p.Abort()
+	}
+}
+
+// AnyHostTask tells whether a task without a sandbox runs.
+func (d *Driver) AnyHostTask() bool { return d.unsandboxed.Load() > 0 }
+
+// HostAttempt is the attempt of [Driver.HostTask], or nil.
+func (d *Driver) HostAttempt(pid uint32) *work.Attempt {
+	if t := d.HostTask(pid, func(*Task) bool { return true }); t != nil {
+		return t.Attempt
+	}
+	return nil
+}
+
+// track tells the shim's tracker that it is this task's turn.
+func (p *Process) track() {
+	if p.tracker != nil {
+		p.tracker.SetAttempt(p.Task().Attempt)
+	} else if tree, ok := p.tree.(Tracker); ok {
+		p.tracker = tree
+	} else if host := p.driver.cfg.Host; p.conn != nil && !p.Sandbox && host != nil {
+		p.tracker = host(p.Task())
 	}
 }
 
@@ -48,18 +71,18 @@ func (p *Process) withLoss(exit shim.Exit) shim.Exit {
 	return exit
 }
 
-// noteLeaseLocked gives the tree the deadline that the shim has after o.
+// noteLeaseLocked gives the tracker the deadline that the shim has after o.
 func (p *Process) noteLeaseLocked(o shim.Order) {
 	if p.deadline = max(p.deadline, o.Deadline); o.Curtail > 0 && (p.deadline == 0 || o.Curtail < p.deadline) {
 		p.deadline = o.Curtail
 	}
-	if tree, ok := p.tree.(attemptTree); ok {
-		tree.SetLease(p.deadline)
+	if p.tracker != nil {
+		p.tracker.SetLease(p.deadline)
 	}
 }
 
-// holdsDeadMount tells whether a task without a sandbox has a descriptor or its working directory on the mount of an
-// earlier daemon.
+// holdsDeadMount tells whether a task without a sandbox has a descriptor, a mapping or its working directory on the
+// mount of an earlier daemon.
 func (p *Process) holdsDeadMount() bool {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo")
 	attached := map[uint64]bool{}
@@ -71,7 +94,8 @@ func (p *Process) holdsDeadMount() bool {
 	for _, pid := range p.pids() {
 		dir := "/proc/" + strconv.Itoa(pid)
 		links, _ := filepath.Glob(dir + "/fd/*")
-		for _, link := range append(links, dir+"/cwd") {
+		mapped, _ := filepath.Glob(dir + "/map_files/*")
+		for _, link := range slices.Concat(links, mapped, []string{dir + "/cwd", dir + "/exe"}) {
 			// Mounts that are attached are not asked: one of them is this daemon's own, and others may hang.
 			var st unix.Statx_t
 			err := unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &st)

@@ -79,7 +79,8 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker,
 	})
-	if err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) }); err != nil {
+	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
+	if err != nil {
 		err = errors.Join(err, files.Close(context.Background()))
 		b.data.Close()
 		return tree.Parts{}, errors.Join(err, store.Close())
@@ -107,7 +108,8 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 			_, _ = cache.Stop(ctx), files.Close(ctx)
 			return nil
 		},
-		Release: store.Close,
+		Stop:    func(context.Context) error { files.PrepareUnmount(); return nil },
+		Release: func() error { return errors.Join(store.Close(), marks.Close()) },
 	}
 	if !env.Worker { // a worker's store stays empty: nothing can put a block there
 		parts.RegisterDirect, parts.Run = blocks.Register, []tree.Loop{local.CollectOften, local.Scrub}

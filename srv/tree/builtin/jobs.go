@@ -76,11 +76,9 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	}
 	if !env.NoMount {
 		cfg.MountPoint, cfg.Lost = env.Mountpoint, b.dataFS.Lost
+		cfg.Host = func(t *driver.Task) driver.Tracker { return b.dataFS.FollowHostTask(guestOf(t), b.tasks) }
 		cfg.Tree = func(t *driver.Task, device int, left []byte, tie func(bool) error) (driver.Tree, error) {
-			o := t.Owner
-			guest := &synth.Guest{Job: t.Job, UID: o.Uid, GID: o.Gid, Groups: o.Groups, Grants: t.Spec.Mounts}
-			guest.Via, guest.RootID, guest.Attempt, guest.Adopted = t.Via, t.RootID, t.Attempt, t.Adopted
-			served, err := env.Mounted().Serve(device, guest, left, tie)
+			served, err := env.Mounted().Serve(device, guestOf(t), left, tie)
 			if err != nil {
 				return nil, err
 			}
@@ -88,6 +86,13 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 		}
 	}
 	return driver.New(cfg)
+}
+
+func guestOf(t *driver.Task) *synth.Guest {
+	return &synth.Guest{
+		Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts, Via: t.Via,
+		RootID: t.RootID, Attempt: t.Attempt, Adopted: t.Adopted, Service: t.Spec.Kind.Endless(),
+	}
 }
 
 // tasksTree runs tasks with the driver of the jobs tree. It starts after all other trees and stops before them: tasks
