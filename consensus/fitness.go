@@ -83,10 +83,11 @@ func (r replica) Fits(after, sizeBytes uint64) bool {
 	return all || entries == 0 || after+entries >= r.g.raft.LastIndex() // zero: the log cannot tell now
 }
 
-// slowToStart tells whether this replica was elected a while ago, and has not applied the earlier entries yet.
+// slowToStart tells whether this replica was elected a while ago, and is still applying the earlier entries. One
+// that only waits for a majority is not slow: its successor would wait too.
 func (g *Group) slowToStart() bool {
 	elected := time.Duration(g.elected.Load())
-	return elected != 0 && !g.IsLeader() &&
+	return elected != 0 && !g.IsLeader() && g.fsm.began.Load() != 0 &&
 		time.Since(g.host.began)-elected > g.cfg.LeadAfter+startTimeout*g.host.cfg.Timing.Heartbeat
 }
 
