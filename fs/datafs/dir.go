@@ -84,6 +84,7 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	if d == nil && f.guest && in.Offset == 0 {
 		return f.reopenDir(cancel, in, out)
 	} else if d == nil {
+		f.LoseDescriptor() // many programs would take the error for the end of the listing
 		return fuse.EBADF
 	}
 	ctx, stop, err := f.beginOn(d.by, cancel, &in.InHeader)

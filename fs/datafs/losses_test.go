@@ -317,6 +317,25 @@ func TestAfterACrashWithoutMarksAnFsyncEndsTheTask(t *testing.T) {
 	next.wantKilled(t, task, "may have been lost")
 }
 
+func TestATaskThatContinuesAListingOfAnEarlierDaemonIsEnded(t *testing.T) {
+	c := datatest.New(t, 3)
+	d, next := startDaemon(t, c.Client(1), nil), newDaemon(t, c.Client(2))
+	task := d.run(t, 1, 1)
+	check(t, makeEmpty(task.data+"/f"))
+	dir := open(t, task.data, unix.O_RDONLY, 0)
+	_, err := unix.ReadDirent(dir, make([]byte, 32)) // which holds one entry
+	check(t, err)
+	left := task.served.Close()
+	next.recover(t, d.crash(t)).adopt(t, task, left)
+	eventually(t, func() error { // the kernel may have the rest of the entries
+		if _, err := unix.ReadDirent(dir, make([]byte, 4096)); err != unix.EBADF {
+			return fmt.Errorf("got %v, want EBADF", err)
+		}
+		return nil
+	})
+	next.wantKilled(t, task, "a file that it had open")
+}
+
 func TestWritesAreNotBufferedIfTheyCannotBeMarked(t *testing.T) {
 	s := &failing{Service: datatest.New(t, 1).Client(1)}
 	n := mountCounted(t, s)
