@@ -50,6 +50,9 @@ const (
 	spaceEvery = time.Second
 	// spaceStale is how old a measurement may be that a write is admitted by: a disk takes a GiB in a second.
 	spaceStale = 10 * time.Millisecond
+	// A write waits so long for a filling disk to stop changing, which is less than a write may hang.
+	steadyEvery = 100 * time.Millisecond
+	steadyLooks = 8
 )
 
 // An amount is space and inodes of a file system.
@@ -211,13 +214,32 @@ func (s *space) current() *spaceState {
 // makeRoom releases ballast if the disk needs that at this moment: another program can fill it with one call. It fails
 // if a write through a memory map might still find no space, which would kill the process.
 func (s *space) makeRoom() error {
-	if d, err := measureDisk(s.dir, s.reserve); err != nil || !d.needsBallast() || s.measure(true) != nil {
+	d, err := measureDisk(s.dir, s.reserve)
+	if err != nil || !d.needsBallast() {
 		return nil // watch reports what fails
+	}
+	if s.state.Load().ballast != (amount{}) {
+		s.awaitSteady(d)
+	}
+	if s.measure(true) != nil {
+		return nil
 	}
 	if d := s.state.Load(); d.free.lacks(least.atMost(d.reserve, 8)) {
 		return fmt.Errorf("%s: the reserve and the ballast are used up: %w", s.dir, unix.ENOSPC)
 	}
 	return nil
+}
+
+// awaitSteady gives a program that is filling the disk the time to fail. It would otherwise go on with the ballast.
+func (s *space) awaitSteady(before disk) {
+	for range steadyLooks {
+		time.Sleep(steadyEvery)
+		now, err := measureDisk(s.dir, s.reserve)
+		if err != nil || !now.free.lacks(before.free) {
+			return
+		}
+		before = now
+	}
 }
 
 // sizes gives the free and total bytes as last measured.
