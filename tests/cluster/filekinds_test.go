@@ -32,7 +32,7 @@ var fileKinds = map[string]outcome{
 	"node.json": noStart, "node.key": noStart, "node.crt": found, "config.json": noStart,
 	"map": harmless, "lock": harmless, "bootstrap": rare, "history": rare, "peers": rare,
 	"format": found, "starting": harmless, "recovery": rare, "removed": rare, "reset-admin": rare,
-	"auth": rare, "admin.key": rare,
+	"auth": rare, "admin.key": rare, "ballast/*": harmless, "unsynced": rare,
 	"metrics/head": harmless, "metrics/*.block": rare,
 	"log/*.log": found, "log/*.spare": rare,
 	"syslog/journal": harmless, "syslog/*.open": rare, "syslog/*.seg": rare, "syslog/settings": rare,
