@@ -132,7 +132,8 @@ func (g *Group) digestOf(ctx context.Context, n dc.NodeID, at dc.Index) (Digest,
 		return g.digest(ctx, at)
 	}
 	if slices.Contains(g.lane.Census().Full, n) && g.lane.Spare(n) { // it would wait for the entry in vain
-		return Digest{}, dc.Errorf(dc.Unavailable, "compare", g.cfg.ID.String(), "node %s is full and takes no entries", n)
+		return Digest{}, dc.Errorf(dc.Unavailable, "compare", g.cfg.ID.String(),
+			"node %s is full and takes no entries", n)
 	}
 	r, err := g.host.transport.Digest(ctx, n, g.cfg.ID, uint64(at))
 	if err != nil {

@@ -191,7 +191,8 @@ func (g *Group) checkFitness(n dc.NodeID, p *transport.ProgressReply) error {
 		return nil
 	}
 	return dc.Errorf(dc.Unavailable, "transfer", n.String(),
-		"its replica of %s is unfit to lead: its disk is full, it is being rebuilt, or it could not start a term", g.cfg.ID)
+		"its replica of %s is unfit to lead: its disk is full, it is being rebuilt, or it could not start a term",
+		g.cfg.ID)
 }
 
 func (g *Group) otherVoters() []dc.NodeID {

@@ -26,7 +26,8 @@ func removes(a *raft.AppendEntriesRequest, n raft.ServerID) bool {
 }
 
 // mayStand is false of a replica that is no voter by its own log. Raft lets such a one stand if it was handed the leadership, and others do not look.
-// And of one that lacks what it knows to be committed: only nodes of the past would elect it. And of one that cannot write.
+// And of one that lacks what it knows to be committed: only nodes of the past would elect it.
+// And of one that cannot write.
 func (l *Lane) mayStand() bool {
 	if l.replica == nil {
 		return true

@@ -143,7 +143,8 @@ func TestReplicasLeaveANodeThatStaysFull(t *testing.T) {
 		{"after it", []viewNode{up(1), up(2), longFull, up(4)}, []placement{{5, 0, ids(1, 2, 4)}}},
 		{"the other is full too", []viewNode{up(1), up(2), longFull, {id: 4, up: true, full: true}}, nil},
 	} {
-		v := &view{nodes: tt.nodes, groups: []viewGroup{{id: 5, want: 3, leader: 1, settled: true, desired: ids(1, 2, 3)}}}
+		g := viewGroup{id: 5, want: 3, leader: 1, settled: true, desired: ids(1, 2, 3)}
+		v := &view{nodes: tt.nodes, groups: []viewGroup{g}}
 		if diff := cmp.Diff(v.place(), tt.want, cmp.AllowUnexported(placement{})); diff != "" {
 			t.Errorf("%s: %s", tt.name, diff)
 		}

@@ -128,7 +128,8 @@ func (r *replicas) rebuild(m *member, cause error) bool {
 
 // damage tells whether err is about what is in the files, and not about getting at them: no room, no permission, another process.
 func damage(err error) bool {
-	if _, of := errors.AsType[syscall.Errno](err); of || isShortage(err) || strings.Contains(err.Error(), "directory lock") {
+	_, of := errors.AsType[syscall.Errno](err)
+	if of || isShortage(err) || strings.Contains(err.Error(), "directory lock") {
 		return false
 	}
 	_, fault := errors.AsType[*storage.Fault](err)

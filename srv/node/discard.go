@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -36,28 +35,39 @@ const (
 // discardOutdatedStates runs until ctx ends.
 func (n *Node) discardOutdatedStates(ctx context.Context) {
 	var next time.Time
+	closed := map[dc.GroupID]bool{}
 	every(ctx, discardEvery, func() {
-		now, began := n.space.state.Load(), time.Now()
-		if now.full == nil || now.readOnly || now.free.bytes >= now.margin().bytes || began.Before(next) {
-			return
-		}
-		var outdated []*member
-		free := now.free.bytes
-		for _, m := range n.replicas.all() {
-			if saving := n.savingOf(ctx, m); saving > 0 {
-				outdated, free = append(outdated, m), free+saving
+		if began := time.Now(); began.After(next) {
+			outdated := n.outdatedStates(ctx)
+			next = began.Add(discardRest * time.Since(began))
+			for _, m := range outdated {
+				closed[m.id] = true
+				if err := n.replicas.discardState(ctx, m); err != nil {
+					n.log.Error("cannot discard the state of a replica", "group", m.id.String(), "err", err)
+				}
 			}
 		}
-		next = began.Add(discardRest * time.Since(began))
-		if free < now.margin().bytes {
-			return // the new states would not fit either, and the old ones can still vote
-		}
-		for _, m := range outdated {
-			if err := errors.Join(n.replicas.discardState(ctx, m), n.reopenReplica(m.id)); err != nil && ctx.Err() == nil {
-				n.log.Error("cannot replace the state of a replica", "group", m.id.String(), "err", err)
-			}
-		}
+		n.reopenReplicas(ctx, closed)
 	})
+}
+
+// outdatedStates lists the replicas to discard: none unless the disk is full, and would have space with the new states.
+// The old ones can at least vote.
+func (n *Node) outdatedStates(ctx context.Context) (outdated []*member) {
+	now := n.space.state.Load()
+	free, wanted := now.free.bytes, now.margin().bytes
+	if now.full == nil || now.readOnly || free >= wanted {
+		return nil
+	}
+	for _, m := range n.replicas.all() {
+		if saving := n.savingOf(ctx, m); saving > 0 {
+			outdated, free = append(outdated, m), free+saving
+		}
+	}
+	if free < wanted {
+		return nil
+	}
+	return outdated
 }
 
 // savingOf gives the bytes that the leader's state takes less than m's, or zero if m is to stay as it is.

@@ -23,7 +23,9 @@ func (n *Node) newEnv() *tree.Env {
 		Now: n.clock.now, ClockAgreed: n.clock.isAgreed, ClockOffset: n.clock.offset,
 		Disk: func() tree.Disk {
 			now := n.space.state.Load()
-			return tree.Disk{Free: now.free.bytes, Total: now.totalBytes, Reserve: now.reserve.bytes, Shortage: now.shortage}
+			return tree.Disk{
+				Free: now.free.bytes, Total: now.totalBytes, Reserve: now.reserve.bytes, Shortage: now.shortage,
+			}
 		},
 		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
 		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,

@@ -45,14 +45,19 @@ func (n *Node) reviveReplicas(ctx context.Context) {
 			waiting[m] = at
 		}
 		due = waiting
-		for g := range closed {
-			if err := n.reopenReplica(g); err == nil {
-				delete(closed, g)
-			} else if ctx.Err() == nil {
-				n.log.Error("cannot open a replica", "group", g.String(), "err", err)
-			}
-		}
+		n.reopenReplicas(ctx, closed)
 	})
+}
+
+// reopenReplicas opens the replicas of closed, and leaves in it those that fail.
+func (n *Node) reopenReplicas(ctx context.Context, closed map[dc.GroupID]bool) {
+	for g := range closed {
+		if err := n.reopenReplica(g); err == nil {
+			delete(closed, g)
+		} else if ctx.Err() == nil {
+			n.log.Error("cannot open a replica", "group", g.String(), "err", err)
+		}
+	}
 }
 
 // closeKeepingState closes a replica that waits to be rebuilt, so that it opens with the state that it has.

@@ -87,7 +87,8 @@ func measureDisk(dir string, reserveBytes uint64) (disk, error) {
 	d.reserve.bytes = cmp.Or(reserveBytes,
 		max(d.totalBytes/100*reservePercent, min(reserveLeast, d.totalBytes/reserveShare)))
 	// It is zero on file systems that have no fixed number of inodes, and report none.
-	d.reserve.inodes = max(min(st.Files/100*reservePercent, mostInodeReserve), min(leastInodeReserve, st.Files/reserveShare))
+	d.reserve.inodes = max(min(st.Files/100*reservePercent, mostInodeReserve),
+		min(leastInodeReserve, st.Files/reserveShare))
 	return d, nil
 }
 
@@ -111,7 +112,8 @@ func (d disk) shortage(wanted amount) string {
 		return fmt.Sprintf("its disk is full: %d MiB are free, and the reserve is %d MiB",
 			d.free.bytes/dc.MiB, d.reserve.bytes/dc.MiB)
 	case d.free.inodes < wanted.inodes:
-		return fmt.Sprintf("its disk is out of inodes: %d are free, and the reserve is %d", d.free.inodes, d.reserve.inodes)
+		return fmt.Sprintf("its disk is out of inodes: %d are free, and the reserve is %d",
+			d.free.inodes, d.reserve.inodes)
 	}
 	return ""
 }
@@ -273,8 +275,8 @@ func (s *space) checkOthers(nodes []uint64) error {
 	for _, n := range nodes {
 		if _, full := slices.BinarySearch(*others, n); full {
 			return dc.Errorf(dc.NoSpace, "write", dc.NodeID(n).String(),
-				"the disk of node %s, which holds a replica, has reached its reserve: delete something, or finalize the upgrade",
-				dc.NodeID(n))
+				"the disk of node %s, which holds a replica, has reached its reserve: "+
+					"delete something, or finalize the upgrade", dc.NodeID(n))
 		}
 	}
 	return nil

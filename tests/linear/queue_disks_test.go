@@ -61,7 +61,8 @@ func (c countedDoor) publish(ctx context.Context, items []Item) error {
 	return err
 }
 
-// fill has most disks at their reserve until the producers have met that, and a writer to another topic on a mount, and readers have gone on.
+// fill has most disks at their reserve until the producers have met that, and a writer to another topic on a mount,
+// and readers have gone on.
 func (d *disks) fill(restart func(), other string, drained func() bool) {
 	d.t.Helper()
 	d.full, d.mounted = true, false
