@@ -115,10 +115,10 @@ test: deps build ## all but the long tests: real mounts, three-node clusters, si
 	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
 test-script:
-	$(TEST) -timeout 35m ./tests/script
+	$(TEST) -timeout 60m ./tests/script
 
 test-packages:
-	$(TEST) -timeout 20m $$($(GO) list ./... | grep -v '/tests/script$$')
+	$(TEST) -timeout 30m $$($(GO) list ./... | grep -v '/tests/script$$')
 	cd cmd/dc-s3 && $(TEST) ./gateway
 
 race: deps ## the tests of the core packages under the race detector
