@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -26,6 +25,9 @@ const (
 	compactionCost = 100_000 // of compacting an empty shard: a checkpoint and a reopening
 	bytesPerCost   = 256     // each version in a table adds one to that, and so do this many bytes
 
+	// chunkCost is that of deleting a chunk of a large value. A shard is compacted when about half of it is such chunks.
+	chunkCost = 2 * chunkBytes / bytesPerCost
+
 	compactAfter    = time.Second           // from reaching the cost to compacting
 	compactRest     = 10                    // a shard rests this many times as long as its last compaction took
 	compactRetry    = 5 * time.Second       // after finding readers, compactors or a full disk in the way
@@ -39,9 +41,15 @@ var compactionTurns = make(chan struct{}, compactionSlots)
 type garbage struct {
 	cost atomic.Int64 // since the last compaction
 
+	// Guarded by the shard's apply.
+	chunksCost int64  // the part of cost that is for chunks deleted since the last common version
+	chunksAt   uint64 // the version of the last of those deletions
+
 	// The rest is guarded by the shard's mu.
 	tablesCost int64  // of compacting the tables, when they were last counted
 	compacted  uint64 // the last complete compaction dropped the garbage up to this version
+	surveyed   uint64 // a full node has nothing to reclaim up to this version
+	survey     survey // the last one
 }
 
 // A collector runs a shard's compactions of garbage.
@@ -60,10 +68,14 @@ func (c *collector) stop() {
 	c.alarm.stop()
 }
 
-// collectSoonLocked schedules a compaction if the garbage has cost enough. Otherwise no timer runs.
+// collectSoonLocked schedules a compaction if the garbage has cost enough, or the node may need its space.
+// Otherwise no timer runs.
 func (s *Shard) collectSoonLocked() {
 	c, g := &s.collector, s.gen
-	if c.due || s.failed != nil || !s.paused && g.db == nil || g.damaged() != nil || !g.garbage.worthLocked() {
+	if c.due || s.failed != nil || !s.paused && g.db == nil || g.damaged() != nil {
+		return
+	}
+	if !g.garbage.worthLocked() && !s.mayReclaimLocked() {
 		return
 	}
 	c.due = true
@@ -75,6 +87,23 @@ func (b *garbage) add(cost int) {
 	if cost > 0 {
 		b.cost.Add(int64(cost))
 	}
+}
+
+// addChunk counts a chunk that is deleted at a version.
+func (b *garbage) addChunk(version uint64) {
+	if (version-1)/groupStep != (b.chunksAt-1)/groupStep {
+		b.chunksCost = 0
+	}
+	b.chunksCost, b.chunksAt = b.chunksCost+chunkCost, version
+	b.add(chunkCost)
+}
+
+// reset clears the cost for a compaction up to a version, except for that of chunks which it must keep.
+func (b *garbage) reset(upTo uint64) {
+	if upTo >= b.chunksAt {
+		b.chunksCost = 0
+	}
+	b.cost.Store(b.chunksCost)
 }
 
 func (b *garbage) worthLocked() bool { return b.cost.Load() >= compactionCost+b.tablesCost }
@@ -101,17 +130,27 @@ func (s *Shard) collect(seen dc.Index) {
 // compactGarbage compacts the shard if that pays, and tells whether to try again later. Applies and reads wait only
 // while the files are reopened, which turns the memtable into a table.
 func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
-	if !s.worthCompacting() || s.Checkpoint() != nil { // a checkpoint that fails has stopped the shard
+	worth := s.worthCompacting()
+	if !worth && !s.worthSurveying() {
 		return false
 	}
-	run, again, err := s.beginCompaction(seen)
+	if s.cfg.Full() && !s.canReclaim() {
+		return true
+	}
+	if s.Checkpoint() != nil { // a checkpoint that fails has stopped the shard
+		return false
+	}
+	g, again := s.approveCompaction(seen, worth)
+	if g == nil {
+		return again
+	}
+	run, again, err := s.beginCompaction(g, seen)
 	if err != nil {
 		s.fail(&Fault{err})
 	}
 	if run == nil {
 		return again
 	}
-	g := run.gen
 	if err = s.cfg.hooks.at("flatten"); err == nil {
 		err = g.flatten(func() bool { return s.collector.closing.Load() || g.damaged() != nil })
 	}
@@ -126,7 +165,7 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 	if err == nil {
 		g.garbage.compacted = run.upTo
 	}
-	g.garbage.tablesCost = 0
+	g.garbage.tablesCost, g.garbage.surveyed, g.garbage.survey = 0, run.upTo, survey{}
 	s.collector.busy.Store(false)
 	g.unrefLocked()
 	s.free.Broadcast()
@@ -158,24 +197,24 @@ type compaction struct {
 }
 
 // beginCompaction reopens the files without compactors. If it returns no compaction, again says whether to try later.
-func (s *Shard) beginCompaction(seen dc.Index) (run *compaction, again bool, err error) {
+func (s *Shard) beginCompaction(approved *generation, seen dc.Index) (run *compaction, again bool, err error) {
 	s.apply.Lock()
 	defer s.apply.Unlock()
 	s.checkpoint.Lock()
 	defer s.checkpoint.Unlock()
-	g, upTo := s.discardGarbage(seen)
-	if g == nil {
-		return nil, false, nil
+	g, upTo, again := s.discardGarbage(seen)
+	if g != approved {
+		return nil, again, nil
 	}
 	// Closing Badger waits for its compactors, and everybody would wait with it.
-	if g.awake && hasCompactorWork(g.db) || !hasSpaceToCompact(g) || !s.pause(g, compactWait) {
+	if g.awake && hasCompactorWork(g.db) || !s.pause(g, compactWait) {
 		return nil, true, nil
 	}
 	overlapErr := g.overlapTables(upTo)
 	if err := s.reopenPaused(g, false); err != nil {
 		return nil, false, err
 	}
-	g.garbage.cost.Store(0)
+	g.garbage.reset(upTo)
 	if err := cmp.Or(s.noticed(g, overlapErr), g.damaged()); err != nil { // reopening has verified the tables
 		s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
 		return nil, false, nil
@@ -188,12 +227,12 @@ func (s *Shard) beginCompaction(seen dc.Index) (run *compaction, again bool, err
 }
 
 // discardGarbage lets Badger drop all that no reader and no recovery needs, and returns up to which version that is.
-// It returns no generation if there is nothing new to drop. Called under apply.
-func (s *Shard) discardGarbage(seen dc.Index) (g *generation, upTo uint64) {
+// It returns no generation if there is nothing new to drop, and then whether there will be. Called under apply.
+func (s *Shard) discardGarbage(seen dc.Index) (g *generation, upTo uint64, again bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failed != nil || s.paused || s.gen.db == nil {
-		return nil, 0
+		return nil, 0, false
 	}
 	g = s.gen
 	g.discardLocked(s.durable.Index)
@@ -203,10 +242,10 @@ func (s *Shard) discardGarbage(seen dc.Index) (g *generation, upTo uint64) {
 		g.discardUpToLocked(s.durable.Index)
 	}
 	if g.discarded == g.garbage.compacted {
-		g.garbage.cost.Store(0)
-		return nil, 0
+		g.garbage.reset(g.discarded)
+		return nil, 0, g.garbage.worthLocked() || s.mayReclaimLocked()
 	}
-	return g, g.discarded
+	return g, g.discarded, false
 }
 
 func hasCompactorWork(db *badger.DB) bool {
@@ -217,13 +256,6 @@ func hasCompactorWork(db *badger.DB) bool {
 		}
 	}
 	return levels[0].NumTables >= wakeTables
-}
-
-// hasSpaceToCompact tells whether the disk could hold the tables twice more. Badger removes the tables that it merges
-// only when it has written the new ones, and one merge can span all of them.
-func hasSpaceToCompact(g *generation) bool {
-	var disk syscall.Statfs_t
-	return syscall.Statfs(g.path, &disk) == nil && disk.Bavail*uint64(disk.Bsize) >= 2*uint64(tableBytes(g.path))
 }
 
 // overlapTables makes the next flatten rewrite the tables that may hold garbage. Badger rewrites a table of the last

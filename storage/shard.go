@@ -45,7 +45,7 @@ type Config struct {
 	// returns an error, the shard fails instead of writing.
 	MakeRoom func() error
 	// Full, if set, tells whether the node lacks space, inodes or descriptors. An idle shard then leaves its files as
-	// they are, since closing and opening them takes all three.
+	// they are, since closing and opening them takes all three, unless that frees space; see reclaim.go.
 	Full func() bool
 
 	progress func() // tells Advances that a long verification is getting on
@@ -60,6 +60,7 @@ type hooks struct {
 	syncSegment func(path string) error      // in place of syncPath
 	pause       time.Duration                // in place of fetchPause
 	mergeRetry  time.Duration                // in place of the constant
+	freeBytes   func() int64                 // in place of the disk's
 }
 
 func (h hooks) at(name string) error {
@@ -236,6 +237,9 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 	if err != nil {
 		return nil, dc.Wrap(err, "storage.open", dir)
 	}
+	if shelved && s.cfg.Full() && tableBytes(path) >= reclaimBytes && s.canReclaim() {
+		shelved = false // it may have garbage whose space the node needs
+	}
 	if shelved && s.cfg.ShelveAfter >= 0 {
 		if err := checkHibernated(path, rec); err != nil {
 			return nil, dc.Wrap(err, "storage.open", dir)
@@ -278,6 +282,7 @@ func (s *Shard) adoptLocked(g *generation, l *ledger) {
 	}
 	s.shelf.set(s.cfg.ShelveAfter, s.shelve)
 	s.reapSoon(g)
+	s.collectSoonLocked()
 }
 
 // Observe adds a function that is called after entries are committed, in order, an entry at a time, with the events that the machine

@@ -163,6 +163,9 @@ func (s *Shard) shelve() {
 	open := s.gen != nil && s.failed == nil && !s.paused && s.gen.db != nil
 	idle := open && !s.used && !s.gen.awake && s.gen.refs == 1
 	s.used = false
+	if open {
+		s.collectSoonLocked() // the node may have become full
+	}
 	s.mu.Unlock()
 	if !open {
 		return

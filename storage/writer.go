@@ -18,12 +18,12 @@ func (g *generation) write(rows iter.Seq[row], count int, m Mark, clock int64, b
 	if count >= loadRows {
 		l := loader{KVLoader: g.db.NewKVLoader(1), version: w.version}
 		for r := range rows {
-			g.writeRow(&l, r)
+			g.writeRow(&l, r, w.version)
 		}
 		w.err = errors.Join(l.err, l.Finish())
 	} else {
 		for r := range rows {
-			g.writeRow(&w, r)
+			g.writeRow(&w, r, w.version)
 		}
 	}
 	w.set([]byte(appliedKey), encodeApplied(m, clock, boot), 0)
@@ -62,7 +62,7 @@ func (l *loader) add(key, value []byte, userMeta, meta byte) {
 	l.err = l.Set(&l.row)
 }
 
-func (g *generation) writeRow(w sink, r row) {
+func (g *generation) writeRow(w sink, r row, version uint64) {
 	had := g.large[string(r.key)]
 	chunks := 0
 	switch {
@@ -81,6 +81,7 @@ func (g *generation) writeRow(w sink, r row) {
 	}
 	for i := chunks; i < had; i++ {
 		w.remove(chunkKey(r.key, i))
+		g.garbage.addChunk(version)
 	}
 	if chunks > 0 {
 		g.large[string(r.key)] = chunks
