@@ -355,8 +355,8 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	}
 	// These stores were acknowledged long ago, and the kernel sends them only once.
 	ino, by := file.Ino(in.NodeId), f.task.Load().id()
-	slot, _ := f.losses.table.Put(0, by.mark(markDirty, uint64(ino)))
-	defer f.losses.table.Remove(slot)
+	slot, _ := f.losses.table.Load().Put(0, by.mark(markDirty, uint64(ino)))
+	defer f.losses.table.Load().Remove(slot)
 	n, st := f.write(cancel, in, data)
 	if int(n) < len(data) {
 		f.losePages(ino, by)

@@ -60,7 +60,7 @@ func (id attemptID) mark(kind uint16, value uint64) marks.Mark {
 // files, and through its table the daemon. Its lock comes after inode.mu and task.mu.
 type losses struct {
 	// Set by Recover.
-	table *marks.Table
+	table atomic.Pointer[marks.Table]
 	kill  func(*work.Attempt)
 
 	log       *slog.Logger
@@ -125,7 +125,8 @@ func (f *FS) Recover(path string, kill func(*work.Attempt)) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.losses.table, f.losses.kill = table, kill
+	f.losses.kill = kill
+	f.losses.table.Store(table)
 	for slot, m := range left {
 		f.losses.recover(slot, m)
 	}
@@ -155,12 +156,12 @@ func (l *losses) recover(slot marks.Slot, m marks.Mark) {
 	case m.Kind == markTask:
 		if at == 0 {
 			m.Seconds = uint32(sinceBoot() / time.Second)
-			_, _ = l.table.Put(slot, m) // or it is kept for longer
+			_, _ = l.table.Load().Put(slot, m) // or it is kept for longer
 		}
 		l.earlier[id] = earlierTask{slot, m}
 		return
 	}
-	l.table.Remove(slot)
+	l.table.Load().Remove(slot)
 }
 
 // Lost says why an attempt of a task must count as lost with its machine, however it has exited; "" if it need not.
@@ -195,7 +196,7 @@ func (l *losses) noteEnding(id attemptID, reason string, at time.Duration) {
 	}
 	m := id.mark(markEnded, uint64(slices.Index(reasons, reason)))
 	m.Seconds = uint32(at / time.Second)
-	slot, _ := l.table.Put(was.slot, m) // this daemon knows it all the same
+	slot, _ := l.table.Load().Put(was.slot, m) // this daemon knows it all the same
 	l.endings[id.taskID] = ending{id.number, reason, slot, at}
 }
 
@@ -221,7 +222,7 @@ func (l *losses) add(ino file.Ino, loss fileLoss) {
 	if loss.unnoticed {
 		m.Flags = flagUnnoticed
 	}
-	loss.slot, _ = l.table.Put(loss.slot, m) // this daemon reports it all the same
+	loss.slot, _ = l.table.Load().Put(loss.slot, m) // this daemon reports it all the same
 }
 
 // report gives the cause of the loss that an fsync of h must report, or nil. The first fsync of anybody reports a
@@ -276,7 +277,7 @@ func (l *losses) remove(ino file.Ino, selected func(*fileLoss) bool) {
 	l.files[ino] = slices.DeleteFunc(l.files[ino], func(loss *fileLoss) bool {
 		goes := selected(loss)
 		if goes {
-			l.table.Remove(loss.slot)
+			l.table.Load().Remove(loss.slot)
 		}
 		return goes
 	})
@@ -292,7 +293,7 @@ func (l *losses) sweep(ctx context.Context, names Names) {
 	maps.DeleteFunc(l.endings, func(_ taskID, e ending) bool {
 		old := sinceBoot()-e.at > keepTasksFor
 		if old {
-			l.table.Remove(e.slot)
+			l.table.Load().Remove(e.slot)
 		}
 		return old
 	})

@@ -25,7 +25,7 @@ type mappableFile struct {
 }
 
 func (l *losses) markMappable(ino file.Ino, by attemptID) marks.Slot {
-	slot, err := l.table.Put(0, by.mark(markMappable, uint64(ino)))
+	slot, err := l.table.Load().Put(0, by.mark(markMappable, uint64(ino)))
 	if err != nil {
 		l.log.Warn("cannot record that a file may be mapped", "inode", uint64(ino), "err", err)
 	}
@@ -49,7 +49,7 @@ func (l *losses) unmarkMappable(slot marks.Slot) {
 func (l *losses) unmarkMappableLocked(slot marks.Slot) {
 	if l.mappable[slot] != nil {
 		delete(l.mappable, slot)
-		l.table.Remove(slot)
+		l.table.Load().Remove(slot)
 	}
 }
 

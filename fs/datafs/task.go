@@ -85,7 +85,7 @@ func (t *task) update(change func()) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if change(); t.gone && t.deferred == 0 {
-		t.losses.table.Remove(t.slot)
+		t.losses.table.Load().Remove(t.slot)
 		t.slot = 0
 		t.losses.mu.Lock()
 		defer t.losses.mu.Unlock()
@@ -95,7 +95,7 @@ func (t *task) update(change func()) (err error) {
 	m := t.attempt.mark(markTask, uint64(t.restarted))
 	m.Flags = t.flags | flagIf(t.deferred > 0, flagDeferred) | flagIf(t.fragile > 0 && !t.gone, flagFragile) |
 		flagIf(t.survivor, flagSurvivor) | flagIf(t.unknown, flagUnknown)
-	t.slot, err = t.losses.table.Put(t.slot, m)
+	t.slot, err = t.losses.table.Load().Put(t.slot, m)
 	return err
 }
 

@@ -39,7 +39,7 @@ func (n *inode) markLocked(t *task) {
 	n.writes++
 	if w.last, w.warned = n.writes, false; !w.marked {
 		var err error
-		w.slot, err = n.fs.losses.table.Put(0, t.id().mark(markDirty, uint64(n.ino)))
+		w.slot, err = n.fs.losses.table.Load().Put(0, t.id().mark(markDirty, uint64(n.ino)))
 		w.marked = err == nil
 	}
 }
@@ -55,7 +55,7 @@ func (n *inode) unmarked() bool {
 func (n *inode) unmarkLocked(writes uint64) {
 	n.writers = slices.DeleteFunc(n.writers, func(w writer) bool {
 		if w.last <= writes {
-			n.fs.losses.table.Remove(w.slot)
+			n.fs.losses.table.Load().Remove(w.slot)
 		}
 		return w.last <= writes
 	})
