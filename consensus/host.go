@@ -37,7 +37,8 @@ type HostConfig struct {
 	// Reserve, if set, returns dc.NoSpace when the disk has reached its reserve, and how much of that may be used. The
 	// replicas then lead, and take entries, only where too few others have space. It must be as cheap as Space.
 	Reserve func() (usableBytes uint64, err error)
-	// MakeRoom, if set, may free space, and fails if too little is left. It is called before writes, so it must be cheap.
+	// MakeRoom, if set, may free space, and fails if too little is left. It is called before writes, so it must be
+	// cheap.
 	MakeRoom func() error
 	// Now is the wall clock that entries are stamped by (see [Group.Clock]); default time.Now. Simulations have wrong ones.
 	Now    func() time.Time

@@ -55,8 +55,8 @@ func newProposer(g *Group) *proposer {
 
 // Propose replicates one command and returns the state machine's answer. It blocks until the command is applied here or ctx ends.
 //
-// dc.NotLeader: the command is not in the log and will not be. dc.NoSpace: refused, too few disks can store it. dc.TooLarge: over
-// dc.MaxCommandBytes. dc.Unavailable or dc.Interrupted: the outcome is unknown.
+// dc.NotLeader: the command is not in the log and will not be. dc.NoSpace: refused, too few disks can store it.
+// dc.TooLarge: over dc.MaxCommandBytes. dc.Unavailable or dc.Interrupted: the outcome is unknown.
 func (g *Group) Propose(ctx context.Context, cmd []byte) (Result, error) {
 	return g.ProposeUntil(ctx, cmd, nil)
 }

@@ -25,7 +25,8 @@ const (
 	compactionCost = 100_000 // of compacting an empty shard: a checkpoint and a reopening
 	bytesPerCost   = 256     // each version in a table adds one to that, and so do this many bytes
 
-	// chunkCost is that of deleting a chunk of a large value. A shard is compacted when about half of it is such chunks.
+	// chunkCost is that of deleting a chunk of a large value. A shard is compacted when about half of it is such
+	// chunks.
 	chunkCost = 2 * chunkBytes / bytesPerCost
 
 	compactAfter    = time.Second           // from reaching the cost to compacting

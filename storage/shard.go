@@ -152,8 +152,8 @@ type Restored struct{}
 // Apply and Restore come from one goroutine; everything else may be called from any.
 //
 // Disk full: Badger retries a failed flush for ever and then blocks Apply, and a write to a memory-mapped log on a full disk
-// kills the process (SIGBUS). The node therefore refuses writes while space is still left; see Config.MakeRoom, and the reserve in
-// srv/node.
+// kills the process (SIGBUS). The node therefore refuses writes while space is still left; see Config.MakeRoom, and the
+// reserve in srv/node.
 type Shard struct {
 	unlock  func() // the directory
 	dir     string

@@ -75,9 +75,10 @@ type move struct {
 
 // place says which groups should be elsewhere. First what must be: a removed node is taken out at once, a dead one when there is another for it, a
 // group short of replicas gets nodes; a group is never left without nodes. Then what is better, one replica a group at a time and only for groups
-// that are settled: replicas leave nodes that drain or stay full, groups that are larger than they should be shrink, replicas spread over zones and racks, nodes hold
-// equally many. Each of these steps lowers, in this order, the number of replicas on draining nodes, of surplus replicas, of pairs that share a
-// zone or rack, and the sum of squares of what nodes hold, and raises none before it: so it ends, and then nothing moves.
+// that are settled: replicas leave nodes that drain or stay full, groups that are larger than they should be shrink,
+// replicas spread over zones and racks, nodes hold equally many. Each of these steps lowers, in this order, the number
+// of replicas on draining nodes, of surplus replicas, of pairs that share a zone or rack, and the sum of squares of
+// what nodes hold, and raises none before it: so it ends, and then nothing moves.
 func (v *view) place() []placement {
 	v.racks, v.differ = nil, nil
 	held := v.held()
