@@ -472,7 +472,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	defer stop()
 	err := n.unlockHandle(ctx, h)
 	if err == nil && h.writable && n.dirtySince(0) {
-		err = n.told(h.condition(), n.flush(ctx))
+		err = n.concerns(h.condition(), n.flush(ctx)) // nobody hears a release, so the error stays for its writer
 	}
 	if err != nil {
 		if h.writable && n.dirtySince(0) {

@@ -229,7 +229,7 @@ func TestEveryOpenDescriptorReportsAnAppendWhoseOutcomeIsUnknown(t *testing.T) {
 func TestAnFsyncReportsWritesThatAnotherNodeOvertook(t *testing.T) {
 	c := datatest.New(t, 3)
 	a, b := mount(t, c, 2)+"/f", mount(t, c, 1)+"/f"
-	write(t, a, "......")
+	write(t, a, "......") // whose release may come late, and must not take the error of the next write
 	fd := openOnce(t, a, unix.O_WRONLY)
 	check(t, pwrite(fd, "a", 0))
 	c.Deafen(2, true)
