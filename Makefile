@@ -111,7 +111,7 @@ demo: deps-mount build ## the main job on real input, across all five trees, wit
 	tests/demo/run
 
 # tests/script takes longest and mostly waits for timeouts, so it runs beside the other packages from the start.
-test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (18 minutes on 2 cores)
+test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (22 minutes on 2 cores)
 	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
 test-script:
