@@ -11,8 +11,8 @@ import (
 // reload is Raft's ReloadConfig, and also sets the leader's lease. Calls must not overlap.
 //
 // The library offers no way to change the lease, and refuses a heartbeat timeout below it. But a leader must wait for a
-// paused follower longer than a follower waits for a leader that has crashed. The library reads its configuration anew
-// for each check of the lease, and nothing that is committed or read depends on the lease.
+// paused follower longer than a follower waits for a leader that has crashed. The library reads its configuration
+// again for each check of the lease, and nothing that is committed or read depends on the lease.
 func reload(r *raft.Raft, c raft.ReloadableConfig, lease time.Duration) error {
 	setLease(r, min(lease, c.HeartbeatTimeout))
 	defer setLease(r, lease)

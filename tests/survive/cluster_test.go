@@ -20,8 +20,8 @@ import (
 
 const (
 	nodes = 3
-	// patience is how long anything may take that must happen. It is no measure of speed.
-	patience = 4 * time.Minute
+	// waitTimeout is how long anything may take that must happen. It is no measure of speed.
+	waitTimeout = 4 * time.Minute
 )
 
 // A cluster is three daemons, each with a network namespace and a disk of its own. Clients run at the bridge.
@@ -126,7 +126,7 @@ func (c *cluster) stop(node int, sig syscall.Signal) {
 		return
 	}
 	c.signal(node, sig)
-	overdue := time.AfterFunc(patience, func() { _ = d.Process.Kill() })
+	overdue := time.AfterFunc(waitTimeout, func() { _ = d.Process.Kill() })
 	if _ = d.Wait(); !overdue.Stop() {
 		c.t.Errorf("n%d has not exited after %v", node, sig)
 	}
@@ -164,7 +164,7 @@ func (c *cluster) fill(node int, leave int64) (free func()) {
 }
 
 func (c *cluster) run(name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir, cmd.WaitDelay = "/", time.Second
@@ -187,13 +187,13 @@ func (c *cluster) sh(script string, args ...string) (string, error) {
 // await repeats try until it succeeds, and meanwhile starts daemons that have exited.
 func (c *cluster) await(what string, try func() error) {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(100 * time.Millisecond) {
 		err := try()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			c.t.Fatalf("waited %v for %s: %v", patience, what, err)
+			c.t.Fatalf("waited %v for %s: %v", waitTimeout, what, err)
 		}
 		for node, d := range c.daemons {
 			if d != nil {

@@ -46,7 +46,7 @@ type session struct {
 }
 
 func (s *session) ask(request string) (string, error) {
-	defer time.AfterFunc(patience/2, s.close).Stop()
+	defer time.AfterFunc(waitTimeout/2, s.close).Stop()
 	if _, err := io.WriteString(s.in, request+"\n"); err != nil {
 		return "", err
 	}
