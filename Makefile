@@ -34,7 +34,7 @@ APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline` and `make compat-fixture` record.
 RELEASE ?= 0.12
 RELEASE_COMMIT ?= 4302b492
-SOURCES := cmd consensus ctl fs scheduler srv storage tests
+SOURCES := cmd consensus ctl fs internal scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 # Pure functions and a list of slow tests are left out; `make race RACE_SKIP=` runs those tests too.
