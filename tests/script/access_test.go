@@ -242,7 +242,8 @@ func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("runs real daemons, and only root can act as other users")
 	}
-	tree := userTree{mount: up(t).mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
+	t.Parallel()
+	tree := userTree{mount: up(t, 20*time.Second).mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
 	t.Cleanup(func() {
 		if out, err := tree.shell(0, removeOwned); err != nil {
 			t.Errorf("removing what the test made: %v\n%s", err, out)
@@ -293,11 +294,12 @@ func (u userTree) expand(text string) string {
 
 // shell runs a script as a user, in the mount.
 func (u userTree) shell(uid uint32, script string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), sessionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", "cd "+u.mount+" || exit\n"+u.expand(script))
 	cmd.Dir, cmd.Env, cmd.WaitDelay = "/", append(os.Environ(), "LC_ALL=C"), time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+	cmd.SysProcAttr = newSession()
+	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uid, Gid: uid}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

@@ -1,7 +1,34 @@
-// Package script runs shell sessions on the mounts of a real three-node cluster: three dcd processes on this machine, made by
-// `dcctl local up`, used with nothing but a shell, as users do.
+// Package script runs shell sessions on the mounts of real clusters: dcd processes on this machine, started by
+// `dcctl local up` and used with nothing but a shell, as users do. It also runs the shell blocks of the manual and the
+// guides.
 //
-// Each testdata/*/*.txtar holds sessions as one would see them in a terminal (testscript's own commands are there, too):
+// # Scripts
+//
+// Every script has its own daemons, so it may kill nodes, change any setting and read .dc/errors, and need not clean up.
+//
+//   - testdata/trees: three nodes, no faults. Only these run with -short.
+//   - testdata/faults: three nodes that are killed, paused, damaged or drained.
+//   - testdata/clusters: no nodes. The sessions start what they need, in directories whose names begin with $DC_DIR.
+//   - testdata/lib: shell functions that several scripts read (`. s3.sh`), and the source of small programs.
+//
+// A script is a testscript file. Besides testscript's commands, it has these:
+//
+//	need PROGRAM...  skips the script if a program is missing, or fails it in CI; dc-s3 and the lockers are built
+//	fast             uses programs whose timeouts are half as long (binaries.Fast)
+//	takes DURATION   says roughly how long a slow script takes; the slowest start first
+//	session FILE     plays a session; the first one starts the cluster, so the other commands come before it
+//
+// The conditions are [root], [ptrace], [long] for DC_LONG, and [sandbox], [images] and [limits] for what tasks can have
+// on this machine. Use need instead of [exec:PROGRAM], which would hide a missing program in CI.
+//
+// Use fast for a script that mostly waits for elections and leases. Do not use it if a task must outlive a restart of
+// its daemon, or a call must succeed at the first attempt under heavy load. These scripts of testdata/faults keep the
+// real values of the main timeouts under test: leader and kill-node (elections), pause (sessions and locks), jobs (the
+// lease of tasks), quorum (operations) and short-pause.
+//
+// # Sessions
+//
+// A session is written as one would see it in a terminal:
 //
 //	session two-nodes
 //	-- two-nodes --
@@ -12,11 +39,19 @@
 //	~ cat: .*: No such file or directory
 //	[1]
 //
-// A line that begins with `$ ` is typed into one bash that lives as long as the session, and so are the lines `> ` that continue it; the lines after
-// it are all that it prints, on both streams: literally, or as a regular expression after `~ `, or `...` for any lines;
-// `[n]` is its exit status if that is not 0. DC1, DC2 and DC3 are the mounts; $T is a name that no other session uses;
-// `eventually COMMAND` repeats a command until it succeeds, `xattr NAME FILE` prints an attribute; dcctl finds the cluster by itself.
+// A line that begins with `$ ` is typed into one bash that lives as long as the session, and so are the lines `> ` that
+// continue it. The lines after it are all that it prints, on both streams: literally, as a regular expression after
+// `~ `, or `...` for any lines. `[n]` is its exit status if that is not 0.
 //
-// Scripts run one at a time, so each can rely on the newest line of .dc/errors. Those in testdata/members and
-// testdata/faults may kill and stop nodes: the cluster is made whole after each.
+// DC1, DC2 and DC3 are the mounts, $T is a name that no other session uses, and dcctl finds the cluster by itself.
+// `eventually COMMAND` repeats a command until it succeeds, for up to $PATIENCE seconds (60), `xattr NAME FILE` prints an
+// attribute, and `worker NAME` joins a worker.
+//
+// # Running
+//
+// Eight tests have a cluster at once, or DC_SCRIPT_CLUSTERS; the others wait, and go test counts that wait in their
+// times. DC_LONG=1 runs every script with the real timeouts, and adds the S3 clients. The test of the web
+// page needs Chromium and the build tag long. To run one script:
+//
+//	go test ./tests/script -run TestFaults/quorum$
 package script

@@ -27,14 +27,12 @@ func TestGuides(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
-	c := up(t)
-	turn.Lock() // the tutorial kills a node
-	defer turn.Unlock()
+	t.Parallel()
 	for _, page := range []string{"README.md", "docs/programs.md", "docs/debugging.md", "docs/tutorial.md"} {
-		t.Run(filepath.Base(page), func(t *testing.T) { followGuide(t, c, filepath.Join("../..", page)) })
-	}
-	if err := c.whole(); err != nil {
-		t.Error(err)
+		t.Run(filepath.Base(page), func(t *testing.T) {
+			t.Parallel()
+			followGuide(t, up(t, 20*time.Second), filepath.Join("../..", page))
+		})
 	}
 }
 
@@ -58,10 +56,10 @@ func followGuide(t *testing.T, c *cluster, page string) {
 	for i, step := range steps {
 		fmt.Fprintf(&script, "echo 'block %d' >&2\n{\n%s} > \"$EXAMPLES/%[1]d.out\"\n", i, step[1])
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), sessionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", script.String())
-	cmd.WaitDelay = time.Second
+	cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
 		"DC_DIR="+c.dir, "DC_MOUNT="+c.mount(1), "DC_ROOT="+c.mount(1))
 	if out, err := cmd.CombinedOutput(); err != nil {

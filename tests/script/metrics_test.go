@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"testing"
+	"time"
 )
 
 // A user without privileges runs a service that is scraped and one that keeps failing.
@@ -20,29 +21,25 @@ command: [sh, -c, 'printf "# HELP sold_total Sold.\n# TYPE sold_total counter\ns
 END
 printf 'name: NAME-loop\ntype: service\ncpu: 0.1\nrestart: {delay: 50ms}\ncommand: [sh, -c, exit 3]\n' > jobs/new`
 
-const removeMeasured = `for job in NAME NAME-loop; do
-  [ ! -e jobs/$job ] || { echo kill > jobs/$job/ctl; cat jobs/$job/wait > /dev/null; rmdir jobs/$job; }
-done`
-
 // measured starts those services, and returns a function that runs a script as another user. In the script, `soon`
 // repeats a command until it succeeds.
 func measured(t *testing.T) (c *cluster, as func(script string)) {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("runs real daemons, and only root can act as other users")
 	}
-	c = up(t)
+	t.Parallel()
+	c = up(t, 30*time.Second)
 	tree := userTree{mount: c.mount(2), name: fmt.Sprintf("measured-%d-%d", os.Getpid(), serial.Add(1))}
 	run := func(uid uint32, script string) {
 		t.Helper()
 		const prelude = `PATH=%s:$PATH; export DC_MOUNT=$PWD
-soon() { until eval "$1"; do [ $SECONDS -lt 55 ] || { echo "never: $1"; exit 1; }; sleep 0.2; done; }
+soon() { until eval "$1"; do [ $SECONDS -lt 120 ] || { echo "never: $1"; exit 1; }; sleep 0.2; done; }
 `
 		if out, err := tree.shell(uid, fmt.Sprintf(prelude, c.bin)+script); err != nil {
 			values, _ := tree.shell(0, "cat metrics/alerts metrics/jobs/NAME jobs/NAME/ps")
 			t.Fatalf("%v\n%s\n%s\n%s", err, script, out, values)
 		}
 	}
-	t.Cleanup(func() { run(0, removeMeasured) })
 	run(ownerUID, startMeasured)
 	return c, func(script string) { t.Helper(); run(otherUID, "set -e\n"+script) }
 }

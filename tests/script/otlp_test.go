@@ -1,5 +1,3 @@
-//go:build long
-
 package script
 
 import (
@@ -19,6 +17,8 @@ import (
 
 	tracepb "go.opentelemetry.io/proto/slim/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
+
+	"missingos/tests/internal/binaries"
 )
 
 // A collector remembers which spans were exported to it, as "TRACE NAME".
@@ -47,24 +47,20 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // A task that uses OpenTelemetry's SDK sends its spans to one node. They join its operations on /dc in one trace, which
 // another node shows and the collector of --otlp gets.
 func TestSpansOfTheOpenTelemetrySDKJoinTheirTask(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds the SDK")
+	}
+	t.Parallel()
 	program := filepath.Join(t.TempDir(), "otelsdk")
 	if out, err := exec.Command("go", "-C", "../otelsdk", "build", "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	exported := &collector{}
 	server := httptest.NewServer(exported)
-	defer server.Close()
-	shared := up(t)
-	t.Setenv("DCD_OTLP", server.URL)
-	c := &cluster{bin: shared.bin, dir: filepath.Join(filepath.Dir(shared.bin), "otlp")}
-	defer func() {
-		if out, err := c.dcctl("local", "down"); err != nil {
-			t.Errorf("%v\n%s", err, out)
-		}
-	}()
-	if out, err := c.dcctl("local", "up", "--nodes", "3", "--mount", c.mount(1)); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	t.Cleanup(server.Close)
+	c := newCluster(t, binaries.Real, 0)
+	c.env = []string{"DCD_OTLP=" + server.URL}
+	c.start(t)
 	web, err := os.ReadFile(filepath.Join(c.dir, "n2", "dcd.web"))
 	if err != nil {
 		t.Fatal(err)

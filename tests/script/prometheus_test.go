@@ -1,5 +1,3 @@
-//go:build long
-
 package script
 
 import (
@@ -10,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"missingos/internal/need"
 )
 
 const prometheusConfig = `global: {scrape_interval: 2s}
@@ -26,6 +26,7 @@ scrape_configs:
 `
 
 func TestPromtoolAndPrometheus(t *testing.T) {
+	need.Program(t, "prometheus", "promtool")
 	c, as := measured(t)
 	var web []string
 	for n := 1; n <= nodes; n++ {
@@ -74,9 +75,9 @@ func startPrometheus(t *testing.T, config string) string {
 	cmd := exec.Command("prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data",
 		"--web.listen-address="+address)
 	var log strings.Builder
-	cmd.Dir, cmd.Stderr = dir, &log
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, &log, newSession()
 	if err := cmd.Start(); err != nil {
-		t.Fatalf("%v; `tests/tools/deps long` installs it", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()

@@ -14,7 +14,7 @@ import (
 )
 
 // sessionTimeout bounds one session; eventually's patience is well below it.
-const sessionTimeout = 2 * time.Minute
+const sessionTimeout = 10 * time.Minute
 
 // A step is a command of a session and what it should print.
 type step struct {
@@ -59,10 +59,10 @@ func parseSession(text string) ([]step, error) {
 const prelude = `exec 2>&1
 set +m
 eventually() {
-	local end=$((SECONDS + ${PATIENCE:-20})) out
+	local end=$((SECONDS + ${PATIENCE:-60})) out tries=0
 	until out=$("$@" 2>&1); do
-		if [ $SECONDS -ge $end ]; then printf '%s\n' "$out"; echo "still not after ${PATIENCE:-20} s: $*"; return 1; fi
-		sleep 0.1
+		if [ $SECONDS -ge $end ]; then printf '%s\n' "$out"; echo "still not after ${PATIENCE:-60} s: $*"; return 1; fi
+		if ((++tries < 10)); then sleep 0.1; else sleep 0.3; fi
 	done
 }
 # worker NAME [TOKEN FLAGS] joins a worker to the cluster of $DC_DIR and mounts it at NAME/dc. Kill $(cat NAME/pid).
@@ -74,8 +74,10 @@ worker() {
 		>> $at/log 2>&1 || { cat $at/log; return 1; }
 	dcd run --dir $at/node >> $at/log 2>&1 &
 	echo $! > $at/pid
-	PATIENCE=60 eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"
+	eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"
 }
+# scaled SECONDS prints how long a timeout of the daemons is in this script, rounded up.
+scaled() { echo $((($1 + SCALE - 1) / SCALE)); }
 xattr() { getfattr --absolute-names --only-values -n "$@"; }
 `
 
@@ -91,10 +93,6 @@ func script(steps []step, mark string) string {
 
 // play runs a session and reports where it differs from what is written. When it takes too long it is killed, after release was called.
 func play(dir string, env []string, text string, release func()) error {
-	return playWithin(sessionTimeout, dir, env, text, release)
-}
-
-func playWithin(limit time.Duration, dir string, env []string, text string, release func()) error {
 	steps, err := parseSession(text)
 	if err != nil {
 		return err
@@ -112,11 +110,11 @@ func playWithin(limit time.Duration, dir string, env []string, text string, rele
 	defer out.Close()
 	cmd := exec.Command("bash", "--norc", program)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, env, out, out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = newSession()
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	timer := time.AfterFunc(limit, func() {
+	timer := time.AfterFunc(sessionTimeout, func() {
 		release()
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	})

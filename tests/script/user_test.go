@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"missingos/tests/internal/binaries"
 )
 
 // asNobody runs in a mount namespace of its own, where /dev/fuse has the mode $1. The rest runs as nobody.
@@ -20,7 +23,8 @@ func TestAnOrdinaryUsersLocalClusterWorksOrNamesTheCause(t *testing.T) {
 	if os.Geteuid() != 0 || testing.Short() {
 		t.Skip("needs root, and starts a cluster of its own")
 	}
-	c := up(t)
+	t.Parallel()
+	c := newCluster(t, binaries.Real, 20*time.Second)
 	for _, tt := range []struct{ name, mode, setpriv, command, want string }{
 		{"usual", "666", "", "dcctl local up && echo v > .dc-local/dc/lock/f && cat .dc-local/n2/dc/lock/f", "\nv\n"},
 		{"closed device", "600", "", "dcctl local up", "may not open /dev/fuse, which has mode 0600"},
@@ -37,6 +41,7 @@ func TestAnOrdinaryUsersLocalClusterWorksOrNamesTheCause(t *testing.T) {
 			cmd := exec.Command("unshare", "--mount", "sh", "-c",
 				"chmod 755 .; mkdir dev home theirs; chown 65534 home\n"+asNobody, "sh", tt.mode, tt.command, tt.setpriv)
 			cmd.Dir, cmd.Env = dir, []string{"PATH=" + c.bin + ":/usr/sbin:/usr/bin:/sbin:/bin"}
+			cmd.SysProcAttr = newSession()
 			if out, err := cmd.CombinedOutput(); !strings.Contains(strings.ToLower(string(out)), tt.want) {
 				t.Errorf("%s ended with %v, and did not say %q:\n%s", tt.command, err, tt.want, out)
 			}

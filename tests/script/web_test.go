@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"missingos/tests/browser"
 )
@@ -24,9 +25,8 @@ exec -a 'run ` + markup + `' sleep 1000
 
 // TestWebPage goes through the page of a real cluster in Chromium, with all nodes, then two, then one.
 func TestWebPage(t *testing.T) {
-	c := up(t)
-	turn.Lock()
-	defer turn.Unlock()
+	t.Parallel()
+	c := up(t, time.Minute)
 	dcctl := func(args ...string) string {
 		t.Helper()
 		out, err := c.dcctl(args...)
@@ -43,15 +43,6 @@ func TestWebPage(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(c.mount(1), "jobs", "new"), []byte(markupJob), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	defer func() {
-		if err := c.whole(); err != nil {
-			t.Error(err)
-		}
-		job := filepath.Join(c.mount(1), "jobs", "markup")
-		dcctl("--mount", c.mount(1), "job", "kill", "markup")
-		_, _ = os.ReadFile(filepath.Join(job, "wait"))
-		_, _ = os.Remove(job), os.RemoveAll(filepath.Join(c.mount(1), "data", "markup"))
-	}()
 
 	b := browser.Start(t)
 	show := func(view, screenshot string, texts ...string) {

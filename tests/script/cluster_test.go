@@ -1,0 +1,277 @@
+package script
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"missingos/tests/internal/binaries"
+)
+
+const (
+	nodes           = 3
+	defaultClusters = 8 // that run at once
+	dirPrefix       = "dc-script-"
+)
+
+var (
+	// runDir has the programs and the clusters. The path of t.TempDir is too long for a socket, and closed to other users.
+	runDir = filepath.Join(os.TempDir(), dirPrefix+strconv.Itoa(os.Getpid()))
+	serial atomic.Int64
+	slots  semaphore
+)
+
+func TestMain(m *testing.M) {
+	var err error
+	slots.free, err = strconv.Atoi(cmp.Or(os.Getenv("DC_SCRIPT_CLUSTERS"), strconv.Itoa(defaultClusters)))
+	if err != nil || slots.free < 1 {
+		fmt.Fprintln(os.Stderr, "script: DC_SCRIPT_CLUSTERS must be a positive number")
+		os.Exit(2)
+	}
+	_ = flag.Set("test.parallel", "1000") // all tests wait for slots, which decides their order
+	if clients, err := filepath.Abs("../../bin/s3-clients/bin"); err == nil && long() {
+		_ = os.Setenv("PATH", os.Getenv("PATH")+":"+clients)
+	}
+	clearAway()
+	status := m.Run()
+	sweep(runDir)
+	os.Exit(status)
+}
+
+// A semaphore gives its next free slot to the waiter that expects to keep it longest.
+type semaphore struct {
+	mu      sync.Mutex
+	free    int
+	waiters []waiter
+}
+
+type waiter struct {
+	expected time.Duration
+	granted  chan struct{}
+}
+
+func (s *semaphore) acquire(expected time.Duration) {
+	granted := make(chan struct{})
+	s.mu.Lock()
+	if s.free > 0 {
+		s.free--
+		close(granted)
+	} else {
+		s.waiters = append(s.waiters, waiter{expected, granted})
+		slices.SortStableFunc(s.waiters, func(a, b waiter) int { return cmp.Compare(b.expected, a.expected) })
+	}
+	s.mu.Unlock()
+	<-granted
+}
+
+func (s *semaphore) release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.waiters) == 0 {
+		s.free++
+		return
+	}
+	close(s.waiters[0].granted)
+	s.waiters = s.waiters[1:]
+}
+
+var installed = map[binaries.Scale]func() (string, error){
+	binaries.Real: sync.OnceValues(func() (string, error) { return install(binaries.Real) }),
+	binaries.Fast: sync.OnceValues(func() (string, error) { return install(binaries.Fast) }),
+}
+
+// install makes a directory with the programs, and with the shell functions that several scripts share.
+func install(scale binaries.Scale) (string, error) {
+	bin := filepath.Join(runDir, fmt.Sprint("bin", scale))
+	if err := binaries.Install(bin, scale); err != nil {
+		return "", err
+	}
+	return bin, os.CopyFS(bin, os.DirFS("testdata/lib"))
+}
+
+func programs(t *testing.T, scale binaries.Scale) string {
+	t.Helper()
+	bin, err := installed[scale]()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return bin
+}
+
+// A cluster is a directory of `dcctl local`. One test has it and its parent to itself.
+type cluster struct {
+	bin, dir string
+	env      []string // more variables for dcctl, and for the daemons that it starts
+}
+
+// up starts three nodes with the real timeouts, for a test that is expected to take so long.
+func up(t *testing.T, expected time.Duration) *cluster {
+	t.Helper()
+	c := newCluster(t, binaries.Real, expected)
+	c.start(t)
+	return c
+}
+
+// newCluster waits for a slot, and returns a cluster that has no nodes yet. It is removed when the test ends.
+func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *cluster {
+	t.Helper()
+	c := &cluster{bin: programs(t, scale), dir: filepath.Join(runDir, fmt.Sprint(serial.Add(1)), "c")}
+	slots.acquire(expected)
+	begin := time.Now()
+	t.Cleanup(func() {
+		defer slots.release()
+		if err := c.down(); err != nil {
+			t.Error(err)
+		}
+		t.Logf("took %v without the wait for a slot", time.Since(begin).Round(100*time.Millisecond))
+	})
+	if err := os.MkdirAll(filepath.Dir(c.dir), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func (c *cluster) start(t *testing.T) {
+	t.Helper()
+	begin := time.Now()
+	if out, err := c.dcctl("local", "up", "--nodes", strconv.Itoa(nodes), "--mount", c.mount(1)); err != nil {
+		t.Fatalf("dcctl local up: %v\n%s\n%s", err, out, c.state())
+	}
+	// Node 1 leads every group at first. Scripts that ask for a leader and kill it must not meet the balancer.
+	for end := time.Now().Add(time.Minute); !c.balanced(); time.Sleep(300 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("the leaders are not spread over the nodes\n%s", c.state())
+		}
+	}
+	t.Logf("three nodes up in %v", time.Since(begin).Round(time.Millisecond))
+}
+
+// balanced tells whether every group has a leader, and all nodes lead the same number.
+func (c *cluster) balanced() bool {
+	out, err := c.dcctl("group", "ls", "--json")
+	var list struct{ Groups []struct{ Leader string } }
+	if err != nil || json.Unmarshal([]byte(out), &list) != nil {
+		return false
+	}
+	leads := map[string]int{}
+	for _, group := range list.Groups {
+		leads[group.Leader]++
+	}
+	each := len(list.Groups) / nodes
+	return maps.Equal(leads, map[string]int{"1": each, "2": each, "3": each})
+}
+
+func (c *cluster) mount(n int) string {
+	if n == 1 {
+		return filepath.Join(c.dir, "dc")
+	}
+	return filepath.Join(c.dir, "n"+strconv.Itoa(n), "dc")
+}
+
+// resume lets paused daemons go on: processes that wait for one cannot even be killed.
+func (c *cluster) resume() {
+	for n := 1; n <= nodes; n++ {
+		_, _ = c.dcctl("local", "resume", strconv.Itoa(n))
+	}
+}
+
+// dcctl runs dcctl on the cluster's directory.
+func (c *cluster) dcctl(args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, filepath.Join(c.bin, "dcctl"), args...)
+	cmd.Env = slices.Concat(os.Environ(), c.env, []string{"DC_DIR=" + c.dir})
+	cmd.SysProcAttr = newSession()
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// newSession gives a process its own session, as every daemon has. Linux shares the processors between sessions first
+// (autogroups, see sched(7)), so it does not queue behind the compilers and tests that run beside this package.
+func newSession() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
+
+// state is for the text of a failure: the ends of the daemons' logs, also of clusters that a script made beside c.
+func (c *cluster) state() string {
+	var b strings.Builder
+	files, _ := filepath.Glob(c.dir + "*/n*/dcd.log")
+	for _, file := range files {
+		log, _ := os.ReadFile(file)
+		all := strings.Split(strings.TrimSpace(string(log)), "\n")
+		fmt.Fprintf(&b, "--- the end of %s\n%s\n", file, strings.Join(all[max(0, len(all)-30):], "\n"))
+	}
+	return b.String()
+}
+
+// down stops the daemons and makes sure that nothing is left of them.
+func (c *cluster) down() error {
+	var err error
+	if exists(filepath.Join(c.dir, "cluster.json")) {
+		if out, failure := c.dcctl("local", "down"); failure != nil {
+			err = fmt.Errorf("dcctl local down: %w\n%s", failure, out)
+		}
+	}
+	if left := sweep(filepath.Dir(c.dir)); len(left) > 0 {
+		err = errors.Join(err, fmt.Errorf("left over after `dcctl local down`: %s", strings.Join(left, ", ")))
+	}
+	return err
+}
+
+// clearAway removes what runs that were killed have left.
+func clearAway() {
+	old, _ := filepath.Glob(filepath.Join(os.TempDir(), dirPrefix+"*"))
+	for _, dir := range old {
+		pid, err := strconv.Atoi(strings.TrimPrefix(filepath.Base(dir), dirPrefix))
+		if err != nil || exists(fmt.Sprintf("/proc/%d", pid)) {
+			continue
+		}
+		sweep(dir)
+	}
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// sweep kills the daemons that run on a directory, detaches the mounts below it and removes it. It tells what it found.
+func sweep(dir string) (found []string) {
+	procs, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+	for _, file := range procs {
+		cmdline, err := os.ReadFile(file)
+		args := strings.Split(string(cmdline), "\x00")
+		if err != nil || filepath.Base(args[0]) != "dcd" || !strings.Contains(string(cmdline), "\x00"+dir+"/") {
+			continue
+		}
+		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+		found = append(found, fmt.Sprintf("process %d", pid))
+		if p, err := os.FindProcess(pid); err == nil {
+			_ = p.Kill()
+		}
+	}
+	table, _ := os.ReadFile("/proc/self/mountinfo")
+	for line := range strings.Lines(string(table)) {
+		fields := strings.Fields(line)
+		if len(fields) > 4 && strings.HasPrefix(fields[4], dir+"/") {
+			found = append(found, "mount "+fields[4])
+			_ = exec.Command("umount", "-l", fields[4]).Run()
+			_ = exec.Command("fusermount3", "-uz", fields[4]).Run()
+		}
+	}
+	_ = os.RemoveAll(dir)
+	return found
+}
