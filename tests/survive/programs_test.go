@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/daemons"
 	"missingos/tests/internal/netns"
 )
 
@@ -27,13 +28,13 @@ type program struct {
 	// prepare and check are scripts that run in the mount, before the service's first start and after its last stop.
 	prepare, check string
 	command        string
-	connect        func(c *cluster, node int) (*session, error)
+	connect        func(c *daemons.Cluster, node int) (*session, error)
 
 	schema     string
 	commit     func(c commit) string // answered by "ok"
 	checkpoint string                // has the server write and sync its files; answered by "ok"
 	dump       string                // answered by the sum of the accounts, the total, and ID:ROWS for each commit
-	checkLive  func(c *cluster, node int) error
+	checkLive  func(c *daemons.Cluster, node int) error
 }
 
 type commit struct{ id, rows, bytes, from, to int }
@@ -46,7 +47,7 @@ type session struct {
 }
 
 func (s *session) ask(request string) (string, error) {
-	defer time.AfterFunc(waitTimeout/2, s.close).Stop()
+	defer time.AfterFunc(daemons.WaitTimeout/2, s.close).Stop()
 	if _, err := io.WriteString(s.in, request+"\n"); err != nil {
 		return "", err
 	}
@@ -62,9 +63,9 @@ func (s *session) do(request string) error {
 	return nil
 }
 
-func dial(port int) func(c *cluster, node int) (*session, error) {
-	return func(c *cluster, node int) (*session, error) {
-		conn, err := c.nets[0].Dial(fmt.Sprint(netns.Address(node), ":", port), time.Second)
+func dial(port int) func(c *daemons.Cluster, node int) (*session, error) {
+	return func(c *daemons.Cluster, node int) (*session, error) {
+		conn, err := c.Nets[0].Dial(fmt.Sprint(netns.Address(node), ":", port), time.Second)
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +108,7 @@ func postgres(t *testing.T, r *rand.Rand) *program {
 			"-c shared_buffers=%s -c bgwriter_lru_maxpages=%d -c wal_sync_method=%s",
 			bin, pick(r, "1MB", "2MB"), pick(r, 0, 0, 100), pick(r, "fdatasync", "fsync", "open_datasync")),
 		check: bin + "/pg_checksums --check data/postgres",
-		connect: func(c *cluster, node int) (*session, error) {
+		connect: func(c *daemons.Cluster, node int) (*session, error) {
 			probe, err := dial(port)(c, node)
 			if err != nil {
 				return nil, err
@@ -121,9 +122,9 @@ func postgres(t *testing.T, r *rand.Rand) *program {
 		},
 		checkpoint: "checkpoint; select 'ok';",
 		dump:       fmt.Sprintf(sqlDump, "string_agg"),
-		checkLive: func(c *cluster, node int) error {
+		checkLive: func(c *daemons.Cluster, node int) error {
 			args := append([]string{bin + "/pg_amcheck", "--heapallindexed", "--parent-check"}, server(node)...)
-			if out, err := c.nets[0].Command(append(args, "postgres")...).CombinedOutput(); err != nil {
+			if out, err := c.Nets[0].Command(append(args, "postgres")...).CombinedOutput(); err != nil {
 				return fmt.Errorf("pg_amcheck: %w: %s", err, out)
 			}
 			return nil
@@ -131,8 +132,8 @@ func postgres(t *testing.T, r *rand.Rand) *program {
 	}
 }
 
-func startPsql(c *cluster, args []string) (*session, error) {
-	psql := c.nets[0].Command(args...)
+func startPsql(c *daemons.Cluster, args []string) (*session, error) {
+	psql := c.Nets[0].Command(args...)
 	in, err := psql.StdinPipe()
 	if err != nil {
 		return nil, err

@@ -12,12 +12,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"missingos/tests/internal/daemons"
 )
 
 // A service is a program on the cluster, and what its clients know.
 type service struct {
 	*program
-	c      *cluster
+	c      *daemons.Cluster
 	node   atomic.Int32 // where it has answered last
 	faults int          // that its own node has met
 
@@ -30,14 +32,14 @@ func (s *service) submit() {
 	// Two nodes and a preference keep the services together, so that most faults hit all of them.
 	spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s type=service memory=512M ports=db=%d grace=2m\n"+
 		"#dc constraints=node!=n1 prefer=node==n3\nexec %s", s.name, s.port, s.command)
-	_, err := s.c.sh(s.prepare+`; echo "$1" | setpriv --reuid=$2 --regid=$(id -g $2) --clear-groups tee jobs/new`,
+	_, err := s.c.Sh(s.prepare+`; echo "$1" | setpriv --reuid=$2 --regid=$(id -g $2) --clear-groups tee jobs/new`,
 		spec, s.user)
-	must(s.c.t, err)
+	must(s.c.T, err)
 }
 
 // open connects to the server, wherever it runs.
 func (s *service) open() (conn *session, err error) {
-	for node := 1; node <= nodes; node++ {
+	for node := 1; node <= daemons.Nodes; node++ {
 		if conn, err = s.connect(s.c, node); err == nil {
 			s.node.Store(int32(node))
 			break
@@ -129,7 +131,7 @@ var isDump = regexp.MustCompile(`^-?[0-9]`) // and not an error message
 func (s *service) verify(r *rand.Rand) {
 	var dump string
 	var wanted map[int]bool
-	s.c.await(s.name+" to come back", func() error {
+	s.c.Await(s.name+" to come back", func() error {
 		return s.with(func(conn *session) (err error) {
 			s.mu.Lock()
 			wanted = maps.Clone(s.acknowledged)
@@ -147,7 +149,7 @@ func (s *service) verify(r *rand.Rand) {
 		})
 	})
 	if err := s.compare(dump, wanted); err != nil {
-		s.c.t.Fatalf("%s: %v", s.name, err)
+		s.c.T.Fatalf("%s: %v", s.name, err)
 	}
 }
 
@@ -183,14 +185,14 @@ func (s *service) compare(dump string, wanted map[int]bool) error {
 // finish stops the service, and runs the program's checkers before and after that.
 func (s *service) finish() {
 	if s.checkLive != nil {
-		must(s.c.t, s.checkLive(s.c, int(s.node.Load())))
+		must(s.c.T, s.checkLive(s.c, int(s.node.Load())))
 	}
-	_, err := s.c.sh(`echo stop > jobs/$1/ctl; cat jobs/$1/wait; `+s.check, s.name)
-	must(s.c.t, err)
+	_, err := s.c.Sh(`echo stop > jobs/$1/ctl; cat jobs/$1/wait; `+s.check, s.name)
+	must(s.c.T, err)
 }
 
 // history is the end of the job's events and of its log.
 func (s *service) history() string {
-	out, _ := s.c.sh(`timeout 2 cat jobs/$1/events | tail -n 20; timeout 5 tail -n 30 jobs/$1/log`, s.name)
+	out, _ := s.c.Sh(`timeout 2 cat jobs/$1/events | tail -n 20; timeout 5 tail -n 30 jobs/$1/log`, s.name)
 	return out
 }

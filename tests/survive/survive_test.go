@@ -10,68 +10,24 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/daemons"
 )
 
-// A fault happens to a node, and is over when do returns.
-type fault struct {
-	name string
-	do   func(c *cluster, node int, r *rand.Rand)
+var faults = []daemons.Fault{
+	daemons.QuickKill, daemons.LongKill, daemons.Restart, daemons.ShortPause, daemons.LongPause, daemons.ShortCut,
+	daemons.LongCut, daemons.Full, daemons.AllFull,
 }
 
-// last lets a fault last between so many seconds. A node's lease is 10 s, and its tasks are killed after about 8.
-func last(r *rand.Rand, least, most float64) {
-	time.Sleep(time.Duration((least + r.Float64()*(most-least)) * float64(time.Second)))
-}
-
-func restart(sig syscall.Signal, least, most float64) func(*cluster, int, *rand.Rand) {
-	return func(c *cluster, node int, r *rand.Rand) {
-		c.stop(node, sig)
-		last(r, least, most)
-		c.start(node)
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }
-
-func pause(least, most float64) func(*cluster, int, *rand.Rand) {
-	return func(c *cluster, node int, r *rand.Rand) {
-		c.signal(node, syscall.SIGSTOP)
-		last(r, least, most)
-		c.signal(node, syscall.SIGCONT)
-	}
-}
-
-func cutOff(least, most float64) func(*cluster, int, *rand.Rand) {
-	return func(c *cluster, node int, r *rand.Rand) {
-		c.cut(node, true)
-		last(r, least, most)
-		c.cut(node, false)
-	}
-}
-
-var (
-	quickKill = fault{"killed and restarted at once", restart(syscall.SIGKILL, 0, 0.5)}
-	faults    = []fault{
-		quickKill,
-		{"killed and restarted late", restart(syscall.SIGKILL, 6, 16)},
-		{"stopped and restarted", restart(syscall.SIGTERM, 0, 2)},
-		{"paused briefly", pause(2, 6)},
-		{"paused beyond its lease", pause(11, 17)},
-		{"cut off briefly", cutOff(2, 6)},
-		{"cut off beyond its lease", cutOff(11, 17)},
-		{"filled", func(c *cluster, node int, r *rand.Rand) {
-			defer c.fill(node, pick[int64](r, 0, 10<<20))()
-			last(r, 6, 12)
-		}},
-		{"filled, and so are the others", func(c *cluster, _ int, r *rand.Rand) {
-			for node := 1; node <= nodes; node++ {
-				defer c.fill(node, 100<<20)()
-			}
-			last(r, 4, 8)
-		}},
-	}
-)
 
 func setting(t *testing.T, name string, normal, long int) int {
 	if text := os.Getenv(name); text != "" {
@@ -86,13 +42,13 @@ func setting(t *testing.T, name string, normal, long int) int {
 
 // A step is a fault under a workload.
 type step struct {
-	fault
+	fault daemons.Fault
 	workload
 }
 
 // round has each fault once, and the quick crash, which is the likeliest to go unnoticed, a second time while idle.
 func round(r *rand.Rand, first bool) []step {
-	steps := []step{{quickKill, workloads[0]}}
+	steps := []step{{daemons.QuickKill, workloads[0]}}
 	for _, i := range r.Perm(len(faults)) {
 		w := pick(r, workloads...)
 		if first {
@@ -112,7 +68,7 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 	t.Logf("DC_SURVIVE_SEED=%d", seed)
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
 	programs := []*program{postgres(t, r), sqlite(t, "delete", 7001), sqlite(t, "wal", 7002), redis(r)}
-	c := startCluster(t)
+	c := daemons.Start(t, binaries.Real, os.Getenv("DC_SURVIVE_BIN"))
 	var services []*service
 	for _, p := range programs {
 		s := &service{program: p, c: c, acknowledged: map[int]bool{}}
@@ -125,7 +81,7 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 		})
 	}
 	for _, s := range services {
-		c.await(s.name+" to start", func() error {
+		c.Await(s.name+" to start", func() error {
 			return s.with(func(conn *session) error { return conn.do(s.schema) })
 		})
 	}
@@ -147,8 +103,8 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 	}
 }
 
-func runStep(c *cluster, services []*service, st step, node int, r *rand.Rand) {
-	ctx, stop := context.WithCancel(c.t.Context())
+func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand.Rand) {
+	ctx, stop := context.WithCancel(c.T.Context())
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop()
@@ -159,7 +115,7 @@ func runStep(c *cluster, services []*service, st step, node int, r *rand.Rand) {
 			own := rand.New(rand.NewPCG(r.Uint64(), 0))
 			clients.Go(func() { s.work(ctx, st.workload, own, func() { begun.Store(true) }) })
 		}
-		c.await("a commit of "+s.name, func() error {
+		c.Await("a commit of "+s.name, func() error {
 			if !begun.Load() {
 				return errors.New("none was acknowledged")
 			}
@@ -167,7 +123,7 @@ func runStep(c *cluster, services []*service, st step, node int, r *rand.Rand) {
 		})
 	}
 	if !st.idle {
-		last(r, 0.5, 2)
+		c.Last(r, 0.5, 2)
 	}
 	for _, s := range services {
 		if int(s.node.Load()) == node {
@@ -175,11 +131,11 @@ func runStep(c *cluster, services []*service, st step, node int, r *rand.Rand) {
 		}
 	}
 	began := time.Now()
-	c.t.Logf("%s: n%d is %s (%s)", began.Format(time.TimeOnly), node, st.fault.name, st.workload.name)
-	st.do(c, node, r)
-	c.awaitWhole()
+	c.T.Logf("%s: n%d is %s (%s)", began.Format(time.TimeOnly), node, st.fault.Name, st.workload.name)
+	st.fault.Do(c, node, r)
+	c.AwaitWhole()
 	for _, s := range services {
 		s.verify(r)
 	}
-	c.t.Logf("all are back after %v", time.Since(began).Round(time.Second))
+	c.T.Logf("all are back after %v", time.Since(began).Round(time.Second))
 }

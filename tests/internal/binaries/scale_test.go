@@ -8,7 +8,7 @@ import (
 func TestDurationsAreScaledAndUnitsAreNot(t *testing.T) {
 	for _, c := range []struct{ source, want string }{
 		{"const a = time.Second", "const a = (time.Second/2)"},
-		{"const a, b = 3 * time.Minute, a + time.Millisecond", "const a, b = 3 * (time.Minute/2), a + (time.Millisecond/2)"},
+		{"const a = 3*time.Minute + time.Millisecond", "const a = 3*(time.Minute/2) + (time.Millisecond/2)"},
 		{"func f() { set(&t, 3*time.Second) }", "func f() { set(&t, 3*(time.Second/2)) }"},
 		{"const a = 24 * time.Hour", ""},
 		{"const a = math.MaxInt64 / int64(time.Second)", ""},
