@@ -29,6 +29,8 @@ INSTALL := PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' $(PACKAGING)/install
 DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
+# How long `make soak` starts new runs.
+FOR ?= 30m
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline` and `make compat-fixture` record.
@@ -51,7 +53,7 @@ LONG_ALONE := missingos/tests/bench/groups
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
 .PHONY: deps-mount test-script test-packages long-compute long-daemons long-packages api-baseline compat-fixture
-.PHONY: race-build share install uninstall package test-package
+.PHONY: soak race-build share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
@@ -59,7 +61,7 @@ help: ## this text
 	@echo
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
 	@echo
-	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT) PREFIX=$(PREFIX) ARCHS='$(ARCHS)'"
+	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT) PREFIX=$(PREFIX) ARCHS='$(ARCHS)' FOR=$(FOR)"
 
 deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests use) and fetch the modules
 	@tests/tools/deps
@@ -132,6 +134,10 @@ test-long: build ## every test with its long schedule, chaos with real processes
 	@tests/tools/deps long
 	$(LONG_TEST) $(LONG_ALONE)
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
+
+soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
+	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
+	DC_SOAK='$(FOR)' $(TEST) -v -timeout 0 ./tests/model -run '^TestModel$$'
 
 # These only compute, so they take the processor time that the others leave.
 long-compute:

@@ -15,6 +15,12 @@ const (
 	producerKeys = 16
 )
 
+// RequestItems is the number of items that a producer publishes at once.
+const RequestItems = requestItems
+
+// Key is that of the item's message.
+func (i Item) Key() string { return i.key() }
+
 func (i Item) key() string { return fmt.Sprint(i.Producer, "/", i.Sequence%producerKeys) }
 
 // A Delivery is an item that a reader got, and what it did with it. Times count from the beginning of the history.

@@ -1,0 +1,123 @@
+package model
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"runtime"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/tests/internal/daemons"
+)
+
+// stranger is the uid and gid of a user whose rights are withdrawn. A rule for all users would turn write-back off.
+const stranger = 4242
+
+// rights lets a user read a new file in every way on every node, withdraws that right by a mode or by a rule of the
+// policy, and checks that it stays withdrawn.
+type rights struct {
+	*world
+	files     int
+	withdrawn []string
+}
+
+func startRights(w *world) workload {
+	r := &rights{world: w}
+	for _, tree := range []string{"kv", "lock", "data"} {
+		w.prepare(tree + "/rights")
+	}
+	w.spawn("rights", time.Second, r.withdraw)
+	for node := 1; node <= daemons.Nodes; node++ {
+		w.spawn("rights", 500*time.Millisecond, func(c *client) error {
+			w.mu.Lock()
+			files := r.withdrawn
+			w.mu.Unlock()
+			if len(files) == 0 {
+				return nil
+			}
+			return r.checkRefused(w.mount(node), pick(c.random, files...))
+		})
+	}
+	return workload{checkRestored: func(mount string, _ span) { // the first was withdrawn before any fault
+		w.await("rights", func() error { return r.checkRefused(mount, r.withdrawn[0]) })
+	}}
+}
+
+func (r *rights) withdraw(c *client) error {
+	r.files++
+	file := fmt.Sprintf("/%s/rights/%d", pick(c.random, "kv", "lock", "data"), r.files)
+	faults, quiet := r.faults.Load(), r.victim.Load() == 0
+	err := writeFile(r.mount(c.node())+file, os.O_CREATE|os.O_EXCL, "secret")
+	for node := 1; node <= daemons.Nodes; node++ {
+		for _, way := range r.waysTo(r.mount(node), file) {
+			if err == nil {
+				err = asStranger(way)
+			}
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if r.has(policy) && c.random.IntN(3) > 0 {
+		rule := fmt.Sprintf("deny user:%d read /dc%s\n", stranger, file)
+		err = writeFile(r.mount(c.node())+"/auth/policy", os.O_APPEND, rule)
+		r.note("rights", "a rule denies %s: %v", file, err)
+		if !quiet || r.faults.Load() != faults {
+			return err // a rule is promised only for the nodes that are in touch
+		}
+	} else {
+		err = os.Chmod(r.mount(c.node())+file, 0o600)
+		r.note("rights", "chmod 600 %s: %v", file, err)
+	}
+	for node := 1; node <= daemons.Nodes && err == nil; node++ {
+		err = r.checkRefused(r.mount(node), file)
+	}
+	if err == nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.withdrawn = append(r.withdrawn, file)
+	}
+	return err
+}
+
+// waysTo returns the ways to read a file.
+func (r *rights) waysTo(mount, file string) map[string]func() error {
+	dir, name := mount+path.Dir(file), path.Base(file)
+	ways := map[string]func() error{"read": func() error { _, err := readFile(mount + file); return err }}
+	switch {
+	case strings.HasPrefix(file, "/kv/"):
+		ways["scan"] = func() error { _, err := scan(dir, "key="+name); return err }
+		ways["transaction"] = func() error {
+			_, err := txn{Do: []txnItem{{Table: "rights", Get: name}}}.run(mount + "/kv/rows")
+			return err
+		}
+	case strings.HasPrefix(file, "/data/") && r.has(clones):
+		ways["clone"] = func() error { return control(dir, fmt.Sprint("clone ", name, " ", time.Now().UnixNano())) }
+	}
+	return ways
+}
+
+func (r *rights) checkRefused(mount, file string) error {
+	for name, way := range r.waysTo(mount, file) {
+		if err := asStranger(way); err == nil {
+			return fmt.Errorf("a %s of %s%s succeeds after the right was withdrawn", name, mount, file)
+		} else if !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+	}
+	return nil
+}
+
+// asStranger changes the ids of the calling thread alone.
+func asStranger(do func() error) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	_, _ = unix.Setfsgid(stranger), unix.Setfsuid(stranger)
+	defer func() { _, _ = unix.Setfsuid(0), unix.Setfsgid(0) }()
+	return do()
+}
