@@ -12,7 +12,8 @@ import (
 )
 
 // BootTime is a clock that also runs while the machine sleeps: a node that was suspended must not believe in its old session.
-func BootTime() time.Duration {
+// Tests in virtual time replace it before they start.
+var BootTime = func() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		panic("clock_gettime: " + err.Error()) // cannot fail with this clock on Linux

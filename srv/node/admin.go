@@ -162,7 +162,8 @@ func listenUnix(dir string) (net.Listener, error) {
 }
 
 func newAdminServer(n *Node) *grpc.Server {
-	s := grpc.NewServer(grpc.Creds(peerCreds{}), grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	creds := peerCreds{inProcess: n.cfg.AdminListener != nil}
+	s := grpc.NewServer(grpc.Creds(creds), grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		if err := n.admitToSocket(ctx, info.FullMethod); err != nil {
 			return nil, rpc.ToStatus(err)
 		}
@@ -203,7 +204,7 @@ type ucred struct{ uid uint32 }
 func (ucred) AuthType() string { return "peercred" }
 
 // peerCreds asks the kernel who connected.
-type peerCreds struct{}
+type peerCreds struct{ inProcess bool }
 
 var _ credentials.TransportCredentials = peerCreds{}
 
@@ -213,7 +214,10 @@ func (peerCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, c
 }
 
 // ServerHandshake reads SO_PEERCRED, unix(7).
-func (peerCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (p peerCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	if p.inProcess {
+		return c, ucred{uint32(os.Geteuid())}, nil
+	}
 	u, ok := c.(*net.UnixConn)
 	if !ok {
 		return nil, nil, errors.New("not a unix socket")

@@ -79,6 +79,8 @@ type Config struct {
 	ExtraTrees []tree.Tree
 	// Listener, if set, is used in place of Listen (tests).
 	Listener net.Listener
+	// AdminListener, if set, is used in place of the admin socket. Its callers count as the daemon's user (tests).
+	AdminListener net.Listener
 	// Dial, if set, opens connections to other nodes in place of TCP (tests cut them).
 	Dial func(network, address string) (net.Conn, error)
 	// WrapNodes, if set, is put between the node's client and its connections (tests count calls).

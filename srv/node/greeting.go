@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"missingos/internal/longlock"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -79,7 +80,7 @@ type daemon struct {
 
 // A peerDaemon is the daemon that is accepted for another node.
 type peerDaemon struct {
-	admitting sync.Mutex // one decision at a time; held while asking an address, and taken before mu
+	admitting longlock.Mutex // one decision at a time; held while asking an address, and taken before mu
 
 	mu sync.Mutex
 	daemon

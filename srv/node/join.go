@@ -43,6 +43,10 @@ type Setup struct {
 	NoCallBack bool
 	// Enforce, if set, has Init make a cluster in mode enforce.
 	Enforce *FirstAdmin
+	// Dialer, if set, opens the connections of Join in place of TCP (tests).
+	Dialer interface {
+		Dial(network, address string) (net.Conn, error)
+	}
 }
 
 // Init makes dir the first node of a new cluster.
@@ -174,7 +178,7 @@ func (s Setup) Join(ctx context.Context, token string) (_ *pki.Identity, address
 	if req.Csr, err = pki.NewRequest(key); err != nil {
 		return nil, "", err
 	}
-	reply, err := askToJoin(ctx, t, req, config, key)
+	reply, err := s.askToJoin(ctx, t, req, config, key)
 	if err != nil {
 		return nil, "", err
 	}
@@ -189,7 +193,7 @@ func (s Setup) Join(ctx context.Context, token string) (_ *pki.Identity, address
 }
 
 // askToJoin sets the address of req and sends it. It listens meanwhile if the request asks for a call back.
-func askToJoin(
+func (s Setup) askToJoin(
 	ctx context.Context, t pki.Token, req *dcpb.JoinRequest, config stored, key ed25519.PrivateKey,
 ) (reply *dcpb.JoinReply, err error) {
 	listen, bound := config.Listen, ""
@@ -214,7 +218,7 @@ func askToJoin(
 		}
 	}
 	for range callBackAttempts {
-		if reply, err = ask(ctx, t, req); !errors.Is(err, dc.Again) {
+		if reply, err = s.ask(ctx, t, req); !errors.Is(err, dc.Again) {
 			return reply, err
 		}
 	}
@@ -269,10 +273,10 @@ func settle(dir string, id *pki.Identity, m *dcpb.MetaMap, s stored) error {
 }
 
 // ask asks the token's nodes in turn. A refusal by one that was reached is final.
-func ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {
+func (s Setup) ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {
 	var errs []error
 	for _, address := range t.Addresses {
-		reply, err := askOne(ctx, address, t, req)
+		reply, err := s.askOne(ctx, address, t, req)
 		if err == nil {
 			return reply, nil
 		}
@@ -290,11 +294,21 @@ func ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinRep
 		errors.Join(errs...), advice)
 }
 
-func askOne(ctx context.Context, address string, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {
+func (s Setup) askOne(
+	ctx context.Context, address string, t pki.Token, req *dcpb.JoinRequest,
+) (*dcpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	cc, err := grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(), // the daemon will use none either
-		grpc.WithTransportCredentials(credentials.NewTLS(pki.Pinned(t.Fingerprint))))
+	options := []grpc.DialOption{
+		grpc.WithNoProxy(), // the daemon will use none either
+		grpc.WithTransportCredentials(credentials.NewTLS(pki.Pinned(t.Fingerprint))),
+	}
+	if s.Dialer != nil {
+		options = append(options, grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			return s.Dialer.Dial("tcp", address)
+		}))
+	}
+	cc, err := grpc.NewClient("passthrough:///"+address, options...)
 	if err != nil {
 		return nil, dc.Wrap(err, "join", address)
 	}

@@ -403,9 +403,12 @@ func (n *Node) mayGrow(m *member) error {
 }
 
 func (n *Node) serveAdmin() error {
-	lis, err := listenUnix(n.cfg.Dir)
-	if err != nil {
-		return err
+	lis := n.cfg.AdminListener
+	if lis == nil {
+		var err error
+		if lis, err = listenUnix(n.cfg.Dir); err != nil {
+			return err
+		}
 	}
 	n.admin = newAdminServer(n)
 	n.loops.Go(func() { _ = n.admin.Serve(lis) })

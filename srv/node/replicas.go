@@ -12,6 +12,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/consensus/logstore"
+	"missingos/internal/longlock"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -44,7 +45,7 @@ type replicas struct {
 	full         func() bool  // optional: see storage.Config.Full
 	greeter      *greeter     // optional: knows whether the node was started from an old copy
 
-	change sync.Mutex // one open, close or destroy at a time; taken before mu
+	change longlock.Mutex // one open, close or destroy at a time; taken before mu
 
 	mu     sync.Mutex
 	open   map[dc.GroupID]*member

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/internal/longlock"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -22,7 +23,7 @@ type leader struct {
 	settled chan struct{} // closed after settleTime
 	watched chan struct{} // has a token when the first watcher has come
 
-	refreshing sync.Mutex
+	refreshing longlock.Mutex
 
 	mu sync.Mutex
 	// current says that ofJobs is being kept up to date, which it is only while there are watchers.
