@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -76,55 +77,57 @@ func (c *Cluster) handOverMeta(t *testing.T, from, i int) {
 }
 
 func TestNodesFindEachOtherAfterAddressesChange(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.put(t, 1, "before")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.put(t, 1, "before")
 
-	// Only node 1 knows where the other two are, and it does not lead.
-	c.Stop(3)
-	c.Stop(2)
-	c.moveTo(2, 12)
-	c.Restart(2)
-	c.handOverMeta(t, 1, 2)
-	c.moveTo(3, 13)
-	c.Restart(3)
-	c.waitAddresses("two have moved")
+		// Only node 1 knows where the other two are, and it does not lead.
+		c.Stop(3)
+		c.Stop(2)
+		c.moveTo(2, 12)
+		c.Restart(2)
+		c.handOverMeta(t, 1, 2)
+		c.moveTo(3, 13)
+		c.Restart(3)
+		c.waitAddresses("two have moved")
 
-	// Node 1 starts last, so nothing is learned at the start of the others.
-	c.stop()
-	for i := 1; i <= 3; i++ {
-		c.moveTo(i, 20+i)
-	}
-	c.restartWith(3, peers(c.nodes[0].address))
-	c.restartWith(2, peers(c.nodes[1].address, c.nodes[0].address))
-	c.Restart(1)
-	c.waitAddresses("all have moved")
+		// Node 1 starts last, so nothing is learned at the start of the others.
+		c.stop()
+		for i := 1; i <= 3; i++ {
+			c.moveTo(i, 20+i)
+		}
+		c.restartWith(3, peers(c.nodes[0].address))
+		c.restartWith(2, peers(c.nodes[1].address, c.nodes[0].address))
+		c.Restart(1)
+		c.waitAddresses("all have moved")
 
-	// Without node 1 and without --peer.
-	c.stop()
-	c.nodes[1].address, c.nodes[2].address = c.nodes[2].address, c.nodes[1].address
-	c.Restart(2)
-	c.Restart(3)
-	c.put(t, 2, "swapped")
-	c.Restart(1)
-	c.waitAddresses("two have swapped")
-	c.has(t, 1, "swapped")
-	c.has(t, 3, "before")
-	c.noAlarm(t)
+		// Without node 1 and without --peer.
+		c.stop()
+		c.nodes[1].address, c.nodes[2].address = c.nodes[2].address, c.nodes[1].address
+		c.Restart(2)
+		c.Restart(3)
+		c.put(t, 2, "swapped")
+		c.Restart(1)
+		c.waitAddresses("two have swapped")
+		c.has(t, 1, "swapped")
+		c.has(t, 3, "before")
+		c.noAlarm(t)
+	})
 }
 
 // The advertised address is saved, so a copy of the directory has it too.
 func TestACloneWithTheAddressOfItsOriginalIsRefused(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 1)
-	c.Stop(1)
-	c.restartWith(1, func(cfg *node.Config) { cfg.Advertise = c.nodes[0].address })
-	c.Stop(1)
-	copied := c.backup(1)
-	c.Restart(1)
-	if _, err := c.startClone(1, copied); !errors.Is(err, dc.Exists) {
-		t.Fatalf("the clone starts with: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 1)
+		c.Stop(1)
+		c.restartWith(1, func(cfg *node.Config) { cfg.Advertise = c.nodes[0].address })
+		c.Stop(1)
+		copied := c.backup(1)
+		c.Restart(1)
+		if _, err := c.startClone(1, copied); !errors.Is(err, dc.Exists) {
+			t.Fatalf("the clone starts with: %v", err)
+		}
+	})
 }
 
 // addIdle adds a fourth node, which holds no replica.
@@ -146,68 +149,68 @@ func (c *Cluster) addIdle(t *testing.T) int {
 }
 
 func TestHoldersOfMetaFindEachOtherThroughANodeThatHoldsNone(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
-	link := c.addIdle(t)
-	c.stop()
-	for i := 1; i <= link; i++ {
-		c.moveTo(i, 10+i)
-	}
-	// The link has met node 1 before node 2 starts, and node 2 knows nobody.
-	c.restartWith(link, peers(c.nodes[1].address))
-	c.restartWith(1, peers(c.nodes[link-1].address))
-	c.Restart(2)
-	eventually(t, "meta to have a leader", func(ctx context.Context) error {
-		_, err := c.Meta(1).ClusterStatus(ctx)
-		return err
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		link := c.addIdle(t)
+		c.stop()
+		for i := 1; i <= link; i++ {
+			c.moveTo(i, 10+i)
+		}
+		// The link has met node 1 before node 2 starts, and node 2 knows nobody.
+		c.restartWith(link, peers(c.nodes[1].address))
+		c.restartWith(1, peers(c.nodes[link-1].address))
+		c.Restart(2)
+		eventually(t, "meta to have a leader", func(ctx context.Context) error {
+			_, err := c.Meta(1).ClusterStatus(ctx)
+			return err
+		})
 	})
 }
 
 // Nobody calls a node without replicas, and it knows none of the new addresses.
 func TestANodeThatStayedIsFoundByThoseThatMoved(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
-	idle := c.addIdle(t)
-	c.Stop(idle)
-	for i := 1; i <= 3; i++ {
-		c.Stop(i)
-		c.moveTo(i, 10+i)
-	}
-	for i := 1; i <= 3; i++ {
-		c.restartWith(i, peers(c.nodes[0].address))
-	}
-	c.put(t, 1, "moved")
-	c.Restart(idle)
-	c.Wait("the fourth node to be heard", func(st *dcpb.MetaStatusReply) string {
-		if state := st.Nodes[idle-1].State; state != "draining" {
-			return state
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		idle := c.addIdle(t)
+		c.Stop(idle)
+		for i := 1; i <= 3; i++ {
+			c.Stop(i)
+			c.moveTo(i, 10+i)
 		}
-		return ""
+		for i := 1; i <= 3; i++ {
+			c.restartWith(i, peers(c.nodes[0].address))
+		}
+		c.put(t, 1, "moved")
+		c.Restart(idle)
+		c.Wait("the fourth node to be heard", func(st *dcpb.MetaStatusReply) string {
+			if state := st.Nodes[idle-1].State; state != "draining" {
+				return state
+			}
+			return ""
+		})
+		c.has(t, idle, "moved")
 	})
-	c.has(t, idle, "moved")
 }
 
 func TestAnOldCopyIsNoticedAfterAllAddressesHaveChanged(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
-	c.Stop(2)
-	old := c.backup(2)
-	c.Restart(2)
-	c.put(t, 2, "after the backup")
-	c.stop()
-	c.restore(2, old)
-	for i := 1; i <= 3; i++ {
-		c.moveTo(i, 10+i)
-	}
-	for i := 1; i <= 3; i++ {
-		c.restartWith(i, peers(c.nodes[0].address))
-	}
-	c.waitRecovered(t, 2)
-	c.waitAddresses("the restore")
-	c.has(t, 2, "after the backup")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.Stop(2)
+		old := c.backup(2)
+		c.Restart(2)
+		c.put(t, 2, "after the backup")
+		c.stop()
+		c.restore(2, old)
+		for i := 1; i <= 3; i++ {
+			c.moveTo(i, 10+i)
+		}
+		for i := 1; i <= 3; i++ {
+			c.restartWith(i, peers(c.nodes[0].address))
+		}
+		c.waitRecovered(t, 2)
+		c.waitAddresses("the restore")
+		c.has(t, 2, "after the backup")
+	})
 }
 
 func TestAnAddressThatTheClusterCannotReachDoesNotSpendTheToken(t *testing.T) {

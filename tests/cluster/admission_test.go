@@ -5,9 +5,11 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -130,7 +132,8 @@ func (c *Cluster) identity(i uint64) *pki.Identity {
 func (c *Cluster) dial(i uint64, settings *tls.Config) *grpc.ClientConn {
 	c.t.Helper()
 	cc, err := grpc.NewClient("passthrough:///"+c.nodes[i-1].address,
-		grpc.WithTransportCredentials(credentials.NewTLS(settings)))
+		grpc.WithTransportCredentials(credentials.NewTLS(settings)),
+		grpc.WithContextDialer(func(_ context.Context, at string) (net.Conn, error) { return c.net.Dial("tcp", at) }))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -229,118 +232,121 @@ func TestEveryRaftMethodHasARow(t *testing.T) {
 }
 
 func TestOnlyMembersSpeakRaft(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.moveMeta(t)
-	leader := uint64(c.leaderOf(t, "meta"))
-	followers := slices.DeleteFunc([]uint64{2, 3, 4}, func(n uint64) bool { return n == leader })
-	const meta = uint64(dc.MetaGroup)
-	former := c.raftCaller(2, 1, meta)
-	eventually(t, "node 1 to destroy its replica", func(ctx context.Context) error {
-		if _, err := former.progress(ctx); !errors.Is(rpc.FromStatus(err), dc.NotFound) {
-			return fmt.Errorf("progress: %v", err)
-		}
-		return nil
-	})
-	for _, to := range []uint64{leader, followers[0]} {
-		member, other := c.raftCaller(followers[1], to, meta), c.raftCaller(1, to, meta)
-		eventually(t, "the replica to know its members", func(ctx context.Context) error {
-			if _, err := other.progress(ctx); !refusedAsNoMember(err) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.moveMeta(t)
+		leader := uint64(c.leaderOf(t, "meta"))
+		followers := slices.DeleteFunc([]uint64{2, 3, 4}, func(n uint64) bool { return n == leader })
+		const meta = uint64(dc.MetaGroup)
+		former := c.raftCaller(2, 1, meta)
+		eventually(t, "node 1 to destroy its replica", func(ctx context.Context) error {
+			if _, err := former.progress(ctx); !errors.Is(rpc.FromStatus(err), dc.NotFound) {
 				return fmt.Errorf("progress: %v", err)
 			}
-			p, err := member.progress(ctx)
-			other.term, other.incarnation = p.GetTerm(), p.GetIncarnation()
-			return err
+			return nil
 		})
-		forger, stranger := other, member
-		forger.from = member.from
-		stranger.RaftClient = transport.NewRaftClient(c.dial(to, pki.Pinned(c.identity(to).Fingerprint())))
-		for _, row := range raftCalls {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			if err := row.call(ctx, other); refusedAsNoMember(err) == row.anyNode {
-				t.Errorf("%s at node %d from a node that is no member: %v", row.method, to, err)
+		for _, to := range []uint64{leader, followers[0]} {
+			member, other := c.raftCaller(followers[1], to, meta), c.raftCaller(1, to, meta)
+			eventually(t, "the replica to know its members", func(ctx context.Context) error {
+				if _, err := other.progress(ctx); !refusedAsNoMember(err) {
+					return fmt.Errorf("progress: %v", err)
+				}
+				p, err := member.progress(ctx)
+				other.term, other.incarnation = p.GetTerm(), p.GetIncarnation()
+				return err
+			})
+			forger, stranger := other, member
+			forger.from = member.from
+			stranger.RaftClient = transport.NewRaftClient(c.dial(to, pki.Pinned(c.identity(to).Fingerprint())))
+			for _, row := range raftCalls {
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				if err := row.call(ctx, other); refusedAsNoMember(err) == row.anyNode {
+					t.Errorf("%s at node %d from a node that is no member: %v", row.method, to, err)
+				}
+				if err := row.call(ctx, forger); !denied(err, "another node sent it") {
+					t.Errorf("%s at node %d in a member's name: %v", row.method, to, err)
+				}
+				if err := row.call(ctx, stranger); !denied(err, "no node certificate") {
+					t.Errorf("%s at node %d without a certificate: %v", row.method, to, err)
+				}
+				cancel()
 			}
-			if err := row.call(ctx, forger); !denied(err, "another node sent it") {
-				t.Errorf("%s at node %d in a member's name: %v", row.method, to, err)
-			}
-			if err := row.call(ctx, stranger); !denied(err, "no node certificate") {
-				t.Errorf("%s at node %d without a certificate: %v", row.method, to, err)
-			}
-			cancel()
 		}
-	}
-	member := c.raftCaller(followers[1], followers[0], meta)
-	for _, row := range raftCalls {
-		eventually(t, row.method+" of a member to be admitted", func(ctx context.Context) error {
-			p, err := member.progress(ctx)
-			if err != nil {
-				return err
-			}
-			member.term, member.incarnation = p.Term, p.Incarnation
-			if err := row.call(ctx, member); refusedAsNoMember(err) {
-				return err
-			}
-			return nil // the replica may object to the request itself
-		})
-	}
+		member := c.raftCaller(followers[1], followers[0], meta)
+		for _, row := range raftCalls {
+			eventually(t, row.method+" of a member to be admitted", func(ctx context.Context) error {
+				p, err := member.progress(ctx)
+				if err != nil {
+					return err
+				}
+				member.term, member.incarnation = p.Term, p.Incarnation
+				if err := row.call(ctx, member); refusedAsNoMember(err) {
+					return err
+				}
+				return nil // the replica may object to the request itself
+			})
+		}
+	})
 }
 
 // After a restart of the whole cluster, neither the log nor the map of node 3 names the only node that can lead.
 func TestMetaElectsANodeThatAStaleReplicaDoesNotKnow(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.Stop(3)
-	c.moveMetaWhile(t, c.heartbeatsOf(t, 3)) // a group does not move while a replica counts as down
-	c.put(t, 4, "before")                    // with node 3 down, this needs node 4
-	for i := 1; i <= c.Len(); i++ {
-		c.Kill(i)
-	}
-	c.Restart(3)
-	c.Restart(4)
-	c.Wait("a leader of meta", func(*dcpb.MetaStatusReply) string { return "" })
-	c.put(t, 4, "after")
-	c.has(t, 3, "before")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.Stop(3)
+		c.moveMetaWhile(t, c.heartbeatsOf(t, 3)) // a group does not move while a replica counts as down
+		c.put(t, 4, "before")                    // with node 3 down, this needs node 4
+		for i := 1; i <= c.Len(); i++ {
+			c.Kill(i)
+		}
+		c.Restart(3)
+		c.Restart(4)
+		c.Wait("a leader of meta", func(*dcpb.MetaStatusReply) string { return "" })
+		c.put(t, 4, "after")
+		c.has(t, 3, "before")
+	})
 }
 
 func TestAConnectionWithoutACertificateCanOnlyJoin(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 1)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	id := c.identity(1)
-	stranger, member := c.dial(1, pki.Pinned(id.Fingerprint())), c.dial(1, id.Client(1))
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 1)
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		id := c.identity(1)
+		stranger, member := c.dial(1, pki.Pinned(id.Fingerprint())), c.dial(1, id.Client(1))
 
-	header := &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(1))}
-	watch, err := dcpb.NewMetaClient(stranger).Watch(ctx, &dcpb.MetaWatchRequest{Header: header})
-	if err == nil {
-		_, err = watch.Recv()
-	}
-	if !denied(err, "no node certificate") {
-		t.Errorf("watching the map: %v, want denied", err)
-	}
-
-	large := &dcpb.JoinRequest{Csr: make([]byte, 17*dc.KiB)}
-	if _, err := dcpb.NewJoinClient(stranger).Join(ctx, large); !errors.Is(rpc.FromStatus(err), dc.TooLarge) {
-		t.Errorf("a large message without a certificate: %v, want too large", err)
-	}
-	large.Csr = make([]byte, 8*dc.MiB)
-	if _, err := dcpb.NewJoinClient(member).Join(ctx, large); !errors.Is(rpc.FromStatus(err), dc.Invalid) {
-		t.Errorf("a large message of a member: %v, want it read and found invalid", err)
-	}
-
-	// A stream whose request is never sent stays open, and the client waits when it has as many as the server allows.
-	open := func(ctx context.Context, cc *grpc.ClientConn) error {
-		return errOf(cc.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, dcpb.Join_Join_FullMethodName))
-	}
-	for range 4 {
-		if err := errors.Join(open(ctx, stranger), open(ctx, member), open(ctx, member)); err != nil {
-			t.Fatal(err)
+		header := &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(1))}
+		watch, err := dcpb.NewMetaClient(stranger).Watch(ctx, &dcpb.MetaWatchRequest{Header: header})
+		if err == nil {
+			_, err = watch.Recv()
 		}
-	}
-	brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
-	defer cancel()
-	if err := open(brief, stranger); err == nil {
-		t.Error("a connection without a certificate has a fifth stream")
-	}
-	c.Add() // another connection can still join
+		if !denied(err, "no node certificate") {
+			t.Errorf("watching the map: %v, want denied", err)
+		}
+
+		large := &dcpb.JoinRequest{Csr: make([]byte, 17*dc.KiB)}
+		if _, err := dcpb.NewJoinClient(stranger).Join(ctx, large); !errors.Is(rpc.FromStatus(err), dc.TooLarge) {
+			t.Errorf("a large message without a certificate: %v, want too large", err)
+		}
+		large.Csr = make([]byte, 8*dc.MiB)
+		if _, err := dcpb.NewJoinClient(member).Join(ctx, large); !errors.Is(rpc.FromStatus(err), dc.Invalid) {
+			t.Errorf("a large message of a member: %v, want it read and found invalid", err)
+		}
+
+		// A stream whose request is never sent stays open, and the client waits when it has as many as the server allows.
+		open := func(ctx context.Context, cc *grpc.ClientConn) error {
+			return errOf(cc.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, dcpb.Join_Join_FullMethodName))
+		}
+		for range 4 {
+			if err := errors.Join(open(ctx, stranger), open(ctx, member), open(ctx, member)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+		defer cancel()
+		if err := open(brief, stranger); err == nil {
+			t.Error("a connection without a certificate has a fifth stream")
+		}
+		c.Add() // another connection can still join
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/consensus"
@@ -68,82 +69,85 @@ func (c *Cluster) waitRebuilt(t *testing.T, i int) {
 }
 
 func TestALeaderThatReadsAFlippedBitIsRebuiltAndAnotherAnswers(t *testing.T) {
-	t.Parallel()
-	// The scrub matters only if a loaded machine takes the lead from node 2 before the read.
-	c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 10 * time.Second }))
-	c.put(t, 1, "precious")
-	for i := range 60 { // the last page of an open table is a copy in memory, so the row must not be there
-		c.put(t, 1, fmt.Sprintf("q%02d%098d", i, 0))
-	}
-	c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the row
-	c.Stop(2)                     // which writes it to a table
-	c.Restart(2)
-	c.WaitWhole()
-	c.Wait("node 2 to lead", func(st *dcpb.MetaStatusReply) string {
-		if st.Groups[0].Leader == 2 {
-			return ""
+	synctest.Test(t, func(t *testing.T) {
+		// The scrub matters only if a loaded machine takes the lead from node 2 before the read.
+		c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 10 * time.Second }))
+		c.put(t, 1, "precious")
+		for i := range 60 { // the last page of an open table is a copy in memory, so the row must not be there
+			c.put(t, 1, fmt.Sprintf("q%02d%098d", i, 0))
 		}
-		return fmt.Sprint(c.Meta(2).MoveGroup(t.Context(), client.GroupMove{Group: "meta", Leader: "node2"}))
+		c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the row
+		c.Stop(2)                     // which writes it to a table
+		c.Restart(2)
+		c.WaitWhole()
+		c.Wait("node 2 to lead", func(st *dcpb.MetaStatusReply) string {
+			if st.Groups[0].Leader == 2 {
+				return ""
+			}
+			return fmt.Sprint(c.Meta(2).MoveGroup(t.Context(), client.GroupMove{Group: "meta", Leader: "node2"}))
+		})
+		if flipBits(t, c.metaFiles(2, "*/*.sst"), "precious") == 0 {
+			t.Fatal("no table has the row")
+		}
+		c.has(t, 2, "precious")
+		c.put(t, 2, "later")
+		c.waitRebuilt(t, 2)
 	})
-	if flipBits(t, c.metaFiles(2, "*/*.sst"), "precious") == 0 {
-		t.Fatal("no table has the row")
-	}
-	c.has(t, 2, "precious")
-	c.put(t, 2, "later")
-	c.waitRebuilt(t, 2)
 }
 
 func TestFlippedBitsOfAnIdleReplicaAreFoundUnasked(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = time.Second }))
-	c.put(t, 1, "precious")
-	c.compare(t, 1, dc.MetaGroup)
-	for _, file := range []string{"*/*.sst", "*/CHECKPOINT", "CURRENT", "*/MANIFEST"} {
-		running := file == "*/MANIFEST" // only a scrub reads it then
-		if !running {
-			c.Stop(2)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = time.Second }))
+		c.put(t, 1, "precious")
+		c.compare(t, 1, dc.MetaGroup)
+		for _, file := range []string{"*/*.sst", "*/CHECKPOINT", "CURRENT", "*/MANIFEST"} {
+			running := file == "*/MANIFEST" // only a scrub reads it then
+			if !running {
+				c.Stop(2)
+			}
+			if flipBits(t, c.metaFiles(2, file), "") == 0 {
+				t.Fatalf("there is no %s", file)
+			}
+			if !running {
+				c.Restart(2)
+			}
+			c.has(t, 2, "precious")
+			c.waitRebuilt(t, 2)
 		}
-		if flipBits(t, c.metaFiles(2, file), "") == 0 {
-			t.Fatalf("there is no %s", file)
-		}
-		if !running {
-			c.Restart(2)
-		}
-		c.has(t, 2, "precious")
-		c.waitRebuilt(t, 2)
-	}
+	})
 }
 
 func TestAGroupReturnsWhenTheFilesOfAllItsReplicasAreIntactAgain(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 500 * time.Millisecond }))
-	c.put(t, 1, "precious")
-	c.compare(t, 1, dc.MetaGroup)
-	marked := func(i int) bool { return consensus.MarkedWrong(c.metaFiles(i, "../raft")) }
-	for i := 1; i <= 3; i++ {
-		c.Isolate(i) // or the first would be rebuilt before the last has noticed
-	}
-	for i := 1; i <= 3; i++ {
-		flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Bdgr")
-	}
-	until(t, "all replicas to be marked", func() bool { return marked(1) && marked(2) && marked(3) })
-	c.Stop(1) // the reason for the mark survives a restart
-	for i := 1; i <= 3; i++ {
-		flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Cdgr")
-	}
-	until(t, "the running replicas to return", func() bool { return !marked(2) && !marked(3) })
-	c.Stop(2)
-	c.Stop(3)
-	c.Restart(1)
-	until(t, "the restarted replica to return", func() bool { return !marked(1) })
-	c.Restart(2)
-	c.Restart(3)
-	c.WaitWhole()
-	c.has(t, 3, "precious")
-	c.put(t, 2, "later")
-	for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
-		if x.Differs {
-			t.Errorf("after the return: %v", x)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 500 * time.Millisecond }))
+		c.put(t, 1, "precious")
+		c.compare(t, 1, dc.MetaGroup)
+		marked := func(i int) bool { return consensus.MarkedWrong(c.metaFiles(i, "../raft")) }
+		for i := 1; i <= 3; i++ {
+			c.Isolate(i) // or the first would be rebuilt before the last has noticed
 		}
-	}
+		for i := 1; i <= 3; i++ {
+			flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Bdgr")
+		}
+		until(t, "all replicas to be marked", func() bool { return marked(1) && marked(2) && marked(3) })
+		c.Stop(1) // the reason for the mark survives a restart
+		for i := 1; i <= 3; i++ {
+			flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Cdgr")
+		}
+		until(t, "the running replicas to return", func() bool { return !marked(2) && !marked(3) })
+		c.Stop(2)
+		c.Stop(3)
+		c.Restart(1)
+		until(t, "the restarted replica to return", func() bool { return !marked(1) })
+		c.Restart(2)
+		c.Restart(3)
+		c.WaitWhole()
+		c.has(t, 3, "precious")
+		c.put(t, 2, "later")
+		for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
+			if x.Differs {
+				t.Errorf("after the return: %v", x)
+			}
+		}
+	})
 }

@@ -13,10 +13,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/client"
@@ -63,8 +63,7 @@ func (c *Cluster) writes(t *testing.T, i int, name string) {
 
 // withAuthority calls f as `dcctl cert` on a node that is up.
 func (c *Cluster) withAuthority(f func(dcpb.AuthorityClient) error) error {
-	cc, err := grpc.NewClient("unix://"+filepath.Join(c.any().dir, node.SocketName),
-		grpc.WithTransportCredentials(insecure.NewCredentials()))
+	cc, err := c.dialAdmin(c.any())
 	if err != nil {
 		return err
 	}
@@ -198,279 +197,280 @@ func (c *Cluster) steadyWrites(t *testing.T, nodes ...int) (stop func()) {
 }
 
 func TestARotationMakesARemovedNodesKnowledgeWorthless(t *testing.T) {
-	t.Parallel()
-	var old *pki.Authority
-	c := Start(t, 3, firstAuthority(t, &old))
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
-	defer cancel()
-	unspent, err := pki.ParseToken(c.Token(ctx))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Stop(3)
-	if err := c.Meta(1).RemoveNode(ctx, "node3"); err != nil {
-		t.Fatal(err)
-	}
-	removedDir := c.nodes[2].dir
-	known := map[string]*pki.Identity{
-		"the removed node":                 c.identity(3),
-		"a member's name with its key":     c.signedBy(t, old, 2, removedDir),
-		"the first node's name with a key": c.signedBy(t, old, 1, t.TempDir()),
-		"a node that never joined":         c.signedBy(t, old, 99, removedDir),
-	}
-	outsiders, err := c.watchAs(ctx, known["a node that never joined"], 1)
-	members, refused := c.watchAs(ctx, c.identity(2), 1)
-	if err != nil || refused != nil {
-		t.Fatalf("before the rotation: %v, %v", err, refused)
-	}
-	stop := c.steadyWrites(t, 1, 2)
-	c.rotate(t)
-	c.waitCurrent(t, 2)
-	stop()
-
-	for err == nil {
-		_, err = outsiders.Recv()
-	}
-	if ctx.Err() != nil {
-		t.Fatal("a connection that only the old authority vouches for stays open")
-	}
-	current := c.identity(1).Fingerprint()
-	if current == old.Info().Fingerprint || current != c.identity(2).Fingerprint() {
-		t.Error("the nodes do not share a new authority")
-	}
-	for what, id := range known {
-		c.refuses(t, 1, id, what)
-		c.refuses(t, 2, id, what)
-		csr, _ := id.Request()
-		req := &dcpb.CertSignRequest{Node: uint64(id.Node), Csr: csr, LifetimeMs: time.Hour.Milliseconds()}
-		if reply, _ := dcpb.NewRenewalClient(c.dial(1, pki.Pinned(current))).Renew(ctx,
-			req); reply.GetCertificate() != nil {
-			t.Errorf("%s gets a certificate", what)
-		}
-	}
-	unspent.Fingerprint = current // which is no secret
-	address := net.JoinHostPort(c.net.host(4), "0")
-	if _, err := node.Join(ctx, t.TempDir(), unspent.String(), address, "late", ""); !errors.Is(err, dc.Denied) {
-		t.Errorf("an earlier token gave %v, want denied", err)
-	}
-	lis, err := c.net.listen(3, c.nodes[2].address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = node.Run(ctx, node.Config{Dir: removedDir, NoMount: true, Listener: lis, Dial: c.net.dialer(3), Log: c.log})
-	if err == nil || !strings.Contains(err.Error(), "has been removed") {
-		t.Errorf("the removed node ended with %v", err)
-	}
-	c.writes(t, c.Add(), "after")
-	for seen := false; !seen; {
-		change, err := members.Recv()
+	synctest.Test(t, func(t *testing.T) {
+		var old *pki.Authority
+		c := Start(t, 3, firstAuthority(t, &old))
+		ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
+		defer cancel()
+		unspent, err := pki.ParseToken(c.Token(ctx))
 		if err != nil {
-			t.Fatalf("a member's stream has ended: %v", err)
+			t.Fatal(err)
 		}
-		seen = slices.ContainsFunc(change.Map.Nodes, func(n *dcpb.MetaMapNode) bool { return n.Name == "node4" })
-	}
+		c.Stop(3)
+		if err := c.Meta(1).RemoveNode(ctx, "node3"); err != nil {
+			t.Fatal(err)
+		}
+		removedDir := c.nodes[2].dir
+		known := map[string]*pki.Identity{
+			"the removed node":                 c.identity(3),
+			"a member's name with its key":     c.signedBy(t, old, 2, removedDir),
+			"the first node's name with a key": c.signedBy(t, old, 1, t.TempDir()),
+			"a node that never joined":         c.signedBy(t, old, 99, removedDir),
+		}
+		outsiders, err := c.watchAs(ctx, known["a node that never joined"], 1)
+		members, refused := c.watchAs(ctx, c.identity(2), 1)
+		if err != nil || refused != nil {
+			t.Fatalf("before the rotation: %v, %v", err, refused)
+		}
+		stop := c.steadyWrites(t, 1, 2)
+		c.rotate(t)
+		c.waitCurrent(t, 2)
+		stop()
+
+		for err == nil {
+			_, err = outsiders.Recv()
+		}
+		if ctx.Err() != nil {
+			t.Fatal("a connection that only the old authority vouches for stays open")
+		}
+		current := c.identity(1).Fingerprint()
+		if current == old.Info().Fingerprint || current != c.identity(2).Fingerprint() {
+			t.Error("the nodes do not share a new authority")
+		}
+		for what, id := range known {
+			c.refuses(t, 1, id, what)
+			c.refuses(t, 2, id, what)
+			csr, _ := id.Request()
+			req := &dcpb.CertSignRequest{Node: uint64(id.Node), Csr: csr, LifetimeMs: time.Hour.Milliseconds()}
+			if reply, _ := dcpb.NewRenewalClient(c.dial(1, pki.Pinned(current))).Renew(ctx,
+				req); reply.GetCertificate() != nil {
+				t.Errorf("%s gets a certificate", what)
+			}
+		}
+		unspent.Fingerprint = current // which is no secret
+		address := net.JoinHostPort(c.net.host(4), "0")
+		if err := c.join(ctx, t.TempDir(), unspent.String(), address, "late"); !errors.Is(err, dc.Denied) {
+			t.Errorf("an earlier token gave %v, want denied", err)
+		}
+		lis, err := c.net.listen(3, c.nodes[2].address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = node.Run(ctx, node.Config{
+			Dir: removedDir, NoMount: true, Listener: lis, Dial: c.net.dialer(3), Log: c.log,
+			AdminListener: newMemoryListener(lis.Addr()),
+		})
+		if err == nil || !strings.Contains(err.Error(), "has been removed") {
+			t.Errorf("the removed node ended with %v", err)
+		}
+		c.writes(t, c.Add(), "after")
+		for seen := false; !seen; {
+			change, err := members.Recv()
+			if err != nil {
+				t.Fatalf("a member's stream has ended: %v", err)
+			}
+			seen = slices.ContainsFunc(change.Map.Nodes, func(n *dcpb.MetaMapNode) bool { return n.Name == "node4" })
+		}
+	})
 }
 
 func TestNodesThatWereOffForAYearGetBackIn(t *testing.T) {
-	t.Parallel()
-	var days calendar
-	c := Start(t, 3, days.option())
-	c.waitRenewed(t, days.now(), 1, 2, 3)
-	c.Stop(3)
-	expired := c.identity(3)
-	days.pass(aYear)
-	c.waitRenewed(t, days.now(), 1, 2)
-	c.refuses(t, 1, expired, "an expired certificate")
-	c.Restart(3)
-	c.waitRenewed(t, days.now(), 3)
-	c.writes(t, 3, "one was off")
-	if os.Getenv("DC_LONG") == "" {
-		return
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var days calendar
+		c := Start(t, 3, days.option())
+		c.waitRenewed(t, days.now(), 1, 2, 3)
+		c.Stop(3)
+		expired := c.identity(3)
+		days.pass(aYear)
+		c.waitRenewed(t, days.now(), 1, 2)
+		c.refuses(t, 1, expired, "an expired certificate")
+		c.Restart(3)
+		c.waitRenewed(t, days.now(), 3)
+		c.writes(t, 3, "one was off")
 
-	for i := 1; i <= 3; i++ {
-		c.Kill(i)
-	}
-	days.pass(aYear)
-	for i := 1; i <= 3; i++ {
-		c.Restart(i)
-	}
-	c.waitRenewed(t, days.now(), 1, 2, 3)
-	c.writes(t, 2, "all were off")
-	c.has(t, 3, "one was off")
+		for i := 1; i <= 3; i++ {
+			c.Kill(i)
+		}
+		days.pass(aYear)
+		for i := 1; i <= 3; i++ {
+			c.Restart(i)
+		}
+		c.waitRenewed(t, days.now(), 1, 2, 3)
+		c.writes(t, 2, "all were off")
+		c.has(t, 3, "one was off")
+	})
 }
 
 func TestANodeWithAnExpiredCertificateFindsMovedNodesThroughAPeer(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	var days calendar
-	c := Start(t, 3, days.option())
-	c.waitRenewed(t, days.now(), 1, 2, 3)
-	c.stop()
-	days.pass(aYear)
-	for i := 1; i <= 3; i++ {
-		c.moveTo(i, 20+i)
-	}
-	c.Restart(1)
-	c.restartWith(2, peers(c.nodes[0].address))
-	c.waitRenewed(t, days.now(), 1, 2)
-	c.restartWith(3, peers(c.nodes[0].address))
-	c.waitRenewed(t, days.now(), 3)
-	c.waitAddresses("a year and a move")
-	c.writes(t, 3, "moved")
+	synctest.Test(t, func(t *testing.T) {
+		var days calendar
+		c := Start(t, 3, days.option())
+		c.waitRenewed(t, days.now(), 1, 2, 3)
+		c.stop()
+		days.pass(aYear)
+		for i := 1; i <= 3; i++ {
+			c.moveTo(i, 20+i)
+		}
+		c.Restart(1)
+		c.restartWith(2, peers(c.nodes[0].address))
+		c.waitRenewed(t, days.now(), 1, 2)
+		c.restartWith(3, peers(c.nodes[0].address))
+		c.waitRenewed(t, days.now(), 3)
+		c.waitAddresses("a year and a move")
+		c.writes(t, 3, "moved")
+	})
 }
 
 func TestAnOldCopyGetsBackInAfterAYearAndTwoRotations(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	var days calendar
-	c := Start(t, 3, days.option())
-	c.Stop(3)
-	old := c.backup(3)
-	c.Restart(3)
-	c.put(t, 3, "before")
-	c.Stop(3)
-	c.restore(3, old)
-	c.rotate(t)
-	days.pass(aYear)
-	c.waitRenewed(t, days.now(), 1, 2)
-	c.rotate(t)
-	c.Restart(3)
-	c.waitRecovered(t, 3)
-	c.waitCurrent(t, 3)
-	// The status has roles from the leader's heartbeat and progress from the replica's, so it can show the old
-	// replica's role beside the new one's progress. The second round sees a heartbeat from after the replacement.
-	for round := range 2 {
-		before := c.group(t, "meta").Commit
-		c.writes(t, 1, fmt.Sprint("later ", round))
-		c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
-			for _, r := range st.Groups[0].Replicas {
-				if r.Role != "voter" || r.Applied <= before || st.Groups[0].Commit <= before {
-					return st.Groups[0].String()
+	synctest.Test(t, func(t *testing.T) {
+		var days calendar
+		c := Start(t, 3, days.option())
+		c.Stop(3)
+		old := c.backup(3)
+		c.Restart(3)
+		c.put(t, 3, "before")
+		c.Stop(3)
+		c.restore(3, old)
+		c.rotate(t)
+		days.pass(aYear)
+		c.waitRenewed(t, days.now(), 1, 2)
+		c.rotate(t)
+		c.Restart(3)
+		c.waitRecovered(t, 3)
+		c.waitCurrent(t, 3)
+		// The status has roles from the leader's heartbeat and progress from the replica's, so it can show the old
+		// replica's role beside the new one's progress. The second round sees a heartbeat from after the replacement.
+		for round := range 2 {
+			before := c.group(t, "meta").Commit
+			c.writes(t, 1, fmt.Sprint("later ", round))
+			c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
+				for _, r := range st.Groups[0].Replicas {
+					if r.Role != "voter" || r.Applied <= before || st.Groups[0].Commit <= before {
+						return st.Groups[0].String()
+					}
 				}
-			}
-			return ""
-		})
-	}
-	c.Stop(1)
-	c.writes(t, 3, "after")
-	c.has(t, 3, "before")
+				return ""
+			})
+		}
+		c.Stop(1)
+		c.writes(t, 3, "after")
+		c.has(t, 3, "before")
+	})
 }
 
 // A recovery, or `dcd accept-rollback`, can take meta back to before a rotation whose certificates the nodes have.
 func TestOneRotationRepairsAMetaGroupThatHasLostOne(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 1)
-	c.Stop(1)
-	old := c.backup(1)
-	c.Restart(1)
-	c.rotate(t)
-	c.Stop(1)
-	lost := c.identity(1)
-	if err := lost.Certificate().Save(old); err != nil {
-		t.Fatal(err)
-	}
-	c.restore(1, old)
-	c.Restart(1)
-	c.waitCerts(t, "the advice", func(st *dcpb.CertStatusReply) bool {
-		return strings.Contains(st.Nodes[0].Failure, "dcctl cert rotate")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 1)
+		c.Stop(1)
+		old := c.backup(1)
+		c.Restart(1)
+		c.rotate(t)
+		c.Stop(1)
+		lost := c.identity(1)
+		if err := lost.Certificate().Save(old); err != nil {
+			t.Fatal(err)
+		}
+		c.restore(1, old)
+		c.Restart(1)
+		c.waitCerts(t, "the advice", func(st *dcpb.CertStatusReply) bool {
+			return strings.Contains(st.Nodes[0].Failure, "dcctl cert rotate")
+		})
+		c.rotate(t)
+		if c.identity(1).Fingerprint() == lost.Fingerprint() {
+			t.Fatal("the node still trusts the authority that meta has lost")
+		}
+		c.writes(t, c.Add(), "after")
 	})
-	c.rotate(t)
-	if c.identity(1).Fingerprint() == lost.Fingerprint() {
-		t.Fatal("the node still trusts the authority that meta has lost")
-	}
-	c.writes(t, c.Add(), "after")
 }
 
 // The node that returns has a dead battery, and is needed for the quorum.
 func TestRenewalNeedsNoQuorumAndNoRightClock(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	var days calendar
-	var deadBattery atomic.Bool
-	c := Start(t, 3, days.option(), Configure(func(cfg *node.Config) {
-		if deadBattery.Swap(false) {
-			cfg.Now = func() time.Time { return time.Now().Add(-20 * aYear).Round(0) }
-		}
-	}))
-	c.Stop(3)
-	c.rotate(t)
-	days.pass(aYear)
-	c.waitRenewed(t, days.now(), 1, 2)
-	c.Kill(2)
-	deadBattery.Store(true)
-	c.Restart(3)
-	c.waitRenewed(t, days.now(), 3)
-	c.writes(t, 1, "after")
+	synctest.Test(t, func(t *testing.T) {
+		var days calendar
+		var deadBattery atomic.Bool
+		c := Start(t, 3, days.option(), Configure(func(cfg *node.Config) {
+			if deadBattery.Swap(false) {
+				cfg.Now = func() time.Time { return time.Now().Add(-20 * aYear).Round(0) }
+			}
+		}))
+		c.Stop(3)
+		c.rotate(t)
+		days.pass(aYear)
+		c.waitRenewed(t, days.now(), 1, 2)
+		c.Kill(2)
+		deadBattery.Store(true)
+		c.Restart(3)
+		c.waitRenewed(t, days.now(), 3)
+		c.writes(t, 1, "after")
+	})
 }
 
 // A replica is at its last checkpoint after a power cut, and only a quorum takes it further.
 func TestANodeGetsBackInThroughAReplicaThatHasHadAPowerCut(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
-	c.Stop(3)
-	c.rotate(t)
-	rotated := c.group(t, "meta").Commit
-	var path string
-	var checkpoint []byte
-	eventually(t, "node 1 to checkpoint the rotation", func(context.Context) (err error) {
-		shard := filepath.Join(c.nodes[0].dir, "groups", dc.MetaGroup.String(), "shard")
-		generation, _ := os.ReadFile(filepath.Join(shard, "CURRENT"))
-		path = filepath.Join(shard, strings.TrimSpace(string(generation)), "CHECKPOINT")
-		var record struct{ Index uint64 }
-		if checkpoint, err = os.ReadFile(path); err == nil {
-			err = json.Unmarshal(checkpoint, &record)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.Stop(3)
+		c.rotate(t)
+		rotated := c.group(t, "meta").Commit
+		var path string
+		var checkpoint []byte
+		eventually(t, "node 1 to checkpoint the rotation", func(context.Context) (err error) {
+			shard := filepath.Join(c.nodes[0].dir, "groups", dc.MetaGroup.String(), "shard")
+			generation, _ := os.ReadFile(filepath.Join(shard, "CURRENT"))
+			path = filepath.Join(shard, strings.TrimSpace(string(generation)), "CHECKPOINT")
+			var record struct{ Index uint64 }
+			if checkpoint, err = os.ReadFile(path); err == nil {
+				err = json.Unmarshal(checkpoint, &record)
+			}
+			if err == nil && record.Index < rotated {
+				err = fmt.Errorf("it has %d of %d entries", record.Index, rotated)
+			}
+			return err
+		})
+		c.Kill(2)
+		c.Kill(1)
+		if err := os.WriteFile(path, checkpoint, 0o600); err != nil { // Kill has taken another
+			t.Fatal(err)
 		}
-		if err == nil && record.Index < rotated {
-			err = fmt.Errorf("it has %d of %d entries", record.Index, rotated)
-		}
-		return err
+		c.restartWith(1, func(cfg *node.Config) { cfg.BootID = "after the power cut" })
+		c.Restart(3)
+		c.writes(t, 3, "after")
 	})
-	c.Kill(2)
-	c.Kill(1)
-	if err := os.WriteFile(path, checkpoint, 0o600); err != nil { // Kill has taken another
-		t.Fatal(err)
-	}
-	c.restartWith(1, func(cfg *node.Config) { cfg.BootID = "after the power cut" })
-	c.Restart(3)
-	c.writes(t, 3, "after")
 }
 
 func TestARotationSurvivesCrashesInEveryPhase(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
-	for round, all := range []bool{false, true} {
-		eventually(t, "a rotation to begin", c.beginRotation)
-		for step := uint32(1); step <= 3; step++ {
-			c.waitCerts(t, fmt.Sprint("step ", step), func(st *dcpb.CertStatusReply) bool {
-				return st.Rotation == nil || st.Rotation.Step >= step
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		for round, all := range []bool{false, true} {
+			eventually(t, "a rotation to begin", c.beginRotation)
+			for step := uint32(1); step <= 3; step++ {
+				c.waitCerts(t, fmt.Sprint("step ", step), func(st *dcpb.CertStatusReply) bool {
+					return st.Rotation == nil || st.Rotation.Step >= step
+				})
+				victims := []int{1, 2, 3}
+				if !all {
+					victims = []int{c.leaderOf(t, "meta")}
+				}
+				for _, i := range victims {
+					c.Kill(i)
+				}
+				for _, i := range victims {
+					c.Restart(i)
+				}
+			}
+			c.waitCurrent(t, 3)
+			c.waitCerts(t, "the count", func(st *dcpb.CertStatusReply) bool {
+				return int(st.Authority.Rotations) == round+1
 			})
-			victims := []int{1, 2, 3}
-			if !all {
-				victims = []int{c.leaderOf(t, "meta")}
-			}
-			for _, i := range victims {
-				c.Kill(i)
-			}
-			for _, i := range victims {
-				c.Restart(i)
+			for i := 1; i <= 3; i++ {
+				c.writes(t, i, fmt.Sprint(round, " by ", i))
 			}
 		}
-		c.waitCurrent(t, 3)
-		c.waitCerts(t, "the count", func(st *dcpb.CertStatusReply) bool {
-			return int(st.Authority.Rotations) == round+1
-		})
-		for i := 1; i <= 3; i++ {
-			c.writes(t, i, fmt.Sprint(round, " by ", i))
-		}
-	}
+	})
 }
 
 func TestARenewalThatKeepsFailingIsAnAlert(t *testing.T) {
-	onlyLong(t)
 	t.Parallel()
 	option, data := mounted(t)
 	c := Start(t, 1, option, Configure(func(cfg *node.Config) { cfg.CertLifetime = pki.MinLifetime }))

@@ -37,7 +37,8 @@ type member struct {
 	dir        string
 	address    string
 	worker     bool
-	*node.Node // nil while it is down
+	admin      *memoryListener // in virtual time
+	*node.Node                 // nil while it is down
 }
 
 // An Option changes how a cluster is started.
@@ -60,6 +61,9 @@ func Format012() Option { return func(c *Cluster) { c.init = node.InitFormat012 
 // Start makes a cluster of n nodes and waits until every group has as many voters as it should and n nodes give, all level.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
+	if inBubble() && !virtualTimeAllowed {
+		t.Fatal("TestMain must call cluster.AllowVirtualTime")
+	}
 	c := &Cluster{t: t, dir: t.TempDir(), net: newNetwork(), log: slog.New(slog.DiscardHandler), cfg: func(*node.Config) {}}
 	if path := os.Getenv("DC_TEST_LOG"); path != "" {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -103,7 +107,7 @@ func (c *Cluster) add(worker bool) int {
 	} else {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		_, err = node.Join(ctx, m.dir, c.token(ctx, worker), m.address, name, "")
+		err = c.join(ctx, m.dir, c.token(ctx, worker), m.address, name)
 	}
 	if err != nil {
 		c.t.Fatal(err)
@@ -113,6 +117,11 @@ func (c *Cluster) add(worker bool) int {
 	c.mu.Unlock()
 	c.Restart(i)
 	return i
+}
+
+func (c *Cluster) join(ctx context.Context, dir, token, address, name string) error {
+	_, _, err := node.Setup{Dir: dir, Listen: address, Name: name, NoCallBack: true, Dialer: c.net}.Join(ctx, token)
+	return err
 }
 
 // Token makes a join token, waiting for the cluster to be able to.
@@ -226,6 +235,12 @@ func (c *Cluster) Restart(i int) {
 	cfg := node.Config{
 		Dir: m.dir, NoMount: true, Listener: lis, Dial: c.net.dialer(i), Log: c.log,
 		Fatal: func(err error) { c.t.Errorf("node %d must not go on: %v", i, err) },
+	}
+	if c.net.memory != nil {
+		admin := newMemoryListener(lis.Addr())
+		c.mu.Lock()
+		cfg.AdminListener, m.admin = admin, admin
+		c.mu.Unlock()
 	}
 	c.cfg(&cfg)
 	n, err := node.Start(cfg)

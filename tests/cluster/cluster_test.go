@@ -4,14 +4,18 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"flag"
 	"fmt"
+	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -21,10 +25,22 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "5"); err != nil { // the tests wait more than they work
-		panic(err)
-	}
+	AllowVirtualTime()
 	goleak.VerifyTestMain(m)
+}
+
+// dialAdmin connects to the admin socket of a node.
+func (c *Cluster) dialAdmin(m *member) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///admin", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			c.mu.Lock()
+			admin := m.admin
+			c.mu.Unlock()
+			if admin != nil {
+				return admin.dial()
+			}
+			return net.Dial("unix", filepath.Join(m.dir, node.SocketName))
+		}))
 }
 
 // put writes key as a descriptor of its own, which goes through the meta group, and checks that every node that is up reads it.
@@ -74,56 +90,60 @@ func TestThreeNodesSurviveTheLossOfEachInTurn(t *testing.T) {
 	}
 }
 
-func TestACleanStopHandsOver(t *testing.T) { // alone: it looks at the clock
-	c := Start(t, 3)
-	ctx := t.Context()
-	st, err := c.Meta(1).ClusterStatus(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	leader := int(st.Groups[0].Leader)
-	other := leader%3 + 1
-	c.Stop(leader)
-	start := time.Now()
-	c.put(t, other, "after")
-	if took := time.Since(start); took > 900*time.Millisecond {
-		t.Errorf("the first write after a clean stop took %v: that is an election, not a hand-over", took)
-	}
+func TestACleanStopHandsOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		ctx := t.Context()
+		st, err := c.Meta(1).ClusterStatus(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		leader := int(st.Groups[0].Leader)
+		other := leader%3 + 1
+		c.Stop(leader)
+		start := time.Now()
+		c.put(t, other, "after")
+		if took := time.Since(start); took > 900*time.Millisecond {
+			t.Errorf("the first write after a clean stop took %v: that is an election, not a hand-over", took)
+		}
+	})
 }
 
 func TestNoQuorumIsAnErrorInTimeAndHeals(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.put(t, 1, "a")
-	c.Isolate(2)
-	c.Isolate(3)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-	defer cancel()
-	if _, err := c.Meta(1).CreateDescriptor(ctx, "table", "b", 0); !errors.Is(err, dc.Unavailable) {
-		t.Errorf("a write without a majority: %v, want unavailable", err)
-	}
-	if _, err := client.NewMeta(c.Client(1)).Descriptor(ctx, "table", "a"); !errors.Is(err, dc.Unavailable) {
-		t.Errorf("a read without a majority: %v, want unavailable", err)
-	}
-	c.Heal()
-	c.put(t, 1, "c")
-	c.has(t, 3, "c")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.put(t, 1, "a")
+		c.Isolate(2)
+		c.Isolate(3)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if _, err := c.Meta(1).CreateDescriptor(ctx, "table", "b", 0); !errors.Is(err, dc.Unavailable) {
+			t.Errorf("a write without a majority: %v, want unavailable", err)
+		}
+		if _, err := client.NewMeta(c.Client(1)).Descriptor(ctx, "table", "a"); !errors.Is(err, dc.Unavailable) {
+			t.Errorf("a read without a majority: %v, want unavailable", err)
+		}
+		c.Heal()
+		c.put(t, 1, "c")
+		c.has(t, 3, "c")
+	})
 }
 
 func TestAStalledLeaderIsReplaced(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	st, err := c.Meta(1).ClusterStatus(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	leader := int(st.Groups[0].Leader)
-	other := leader%3 + 1
-	c.Stall(leader)
-	c.put(t, other, "while")
-	c.Heal()
-	c.has(t, leader, "while")
-	c.WaitWhole()
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		st, err := c.Meta(1).ClusterStatus(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		leader := int(st.Groups[0].Leader)
+		other := leader%3 + 1
+		c.Stall(leader)
+		c.put(t, other, "while")
+		c.Heal()
+		c.has(t, leader, "while")
+		c.WaitWhole()
+	})
 }
 
 // members waits until every group is on exactly the given nodes.
@@ -148,54 +168,54 @@ func (c *Cluster) members(want ...uint64) {
 }
 
 func TestARemovedNodeIsReplacedAndRefused(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.put(t, 1, "a")
-	c.Kill(3)
-	if err := c.Meta(1).RemoveNode(t.Context(), "node3"); err != nil {
-		t.Fatal(err)
-	}
-	c.members(1, 2)
-	c.Add()
-	c.members(1, 2, 4)
-	c.has(t, 4, "a")
-	c.Kill(2) // node 4's replicas must be real ones
-	c.put(t, 4, "b")
-	c.Restart(2)
-	c.Restart(3) // comes back and does not know yet
-	select {
-	case err := <-c.Node(3).Ended():
-		if !errors.Is(err, dc.Stale) {
-			t.Errorf("the removed node ended with %v, want stale", err)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.put(t, 1, "a")
+		c.Kill(3)
+		if err := c.Meta(1).RemoveNode(t.Context(), "node3"); err != nil {
+			t.Fatal(err)
 		}
-	case <-time.After(patience):
-		t.Error("the removed node goes on")
-	}
+		c.members(1, 2)
+		c.Add()
+		c.members(1, 2, 4)
+		c.has(t, 4, "a")
+		c.Kill(2) // node 4's replicas must be real ones
+		c.put(t, 4, "b")
+		c.Restart(2)
+		c.Restart(3) // comes back and does not know yet
+		select {
+		case err := <-c.Node(3).Ended():
+			if !errors.Is(err, dc.Stale) {
+				t.Errorf("the removed node ended with %v, want stale", err)
+			}
+		case <-time.After(patience):
+			t.Error("the removed node goes on")
+		}
+	})
 }
 
 func TestRemovingALivingNodeMovesItsReplicasAndLeaderships(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 4)
-	c.put(t, 1, "a")
-	if err := c.Meta(2).RemoveNode(t.Context(), "n1"); err != nil {
-		t.Fatal(err)
-	}
-	c.Stop(1)
-	c.members(2, 3, 4)
-	c.has(t, 4, "a")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 4)
+		c.put(t, 1, "a")
+		if err := c.Meta(2).RemoveNode(t.Context(), "n1"); err != nil {
+			t.Fatal(err)
+		}
+		c.Stop(1)
+		c.members(2, 3, 4)
+		c.has(t, 4, "a")
+	})
 }
 
 func TestADeadNodesReplicasMoveAfterItsGrace(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than 15 seconds")
-	}
-	t.Parallel()
-	c := Start(t, 4, Configure(func(cfg *node.Config) { cfg.DeadAfter = 7 * time.Second }))
-	c.put(t, 1, "a")
-	c.Kill(2)
-	c.members(1, 3, 4)
-	c.Restart(2)
-	c.has(t, 2, "a")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 4, Configure(func(cfg *node.Config) { cfg.DeadAfter = 7 * time.Second }))
+		c.put(t, 1, "a")
+		c.Kill(2)
+		c.members(1, 3, 4)
+		c.Restart(2)
+		c.has(t, 2, "a")
+	})
 }
 
 // rehouse gives node i, which is down, another address.
@@ -213,33 +233,35 @@ func (c *Cluster) rehouse(i int) {
 
 // The node that must lead knows the other's old address only, and where a node listens is recorded by a leader.
 func TestANodeComesBackElsewhereWhileNobodyLeads(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.Stop(2)
-	c.put(t, 3, "a") // node 2 does not have it, so it cannot lead
-	c.rehouse(2)
-	c.Kill(1)
-	c.Restart(2)
-	c.put(t, 3, "b")
-	c.has(t, 2, "b")
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.Stop(2)
+		c.put(t, 3, "a") // node 2 does not have it, so it cannot lead
+		c.rehouse(2)
+		c.Kill(1)
+		c.Restart(2)
+		c.put(t, 3, "b")
+		c.has(t, 2, "b")
+	})
 }
 
 func TestANodeComesBackElsewhere(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	c.Stop(2)
-	c.rehouse(2)
-	c.Restart(2)
-	c.Wait("the new address to be known", func(st *dcpb.MetaStatusReply) string {
-		if got := st.Nodes[1].Address; got != c.nodes[1].address {
-			return got
-		}
-		return ""
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		c.Stop(2)
+		c.rehouse(2)
+		c.Restart(2)
+		c.Wait("the new address to be known", func(st *dcpb.MetaStatusReply) string {
+			if got := st.Nodes[1].Address; got != c.nodes[1].address {
+				return got
+			}
+			return ""
+		})
+		c.WaitWhole()
+		c.Kill(1) // only with node 2 at its new address is there a majority
+		c.put(t, 3, "a")
+		c.has(t, 2, "a")
 	})
-	c.WaitWhole()
-	c.Kill(1) // only with node 2 at its new address is there a majority
-	c.put(t, 3, "a")
-	c.has(t, 2, "a")
 }
 
 func TestAJoinTokenAdmitsOneNodeOnceAndInTime(t *testing.T) {

@@ -247,9 +247,6 @@ func testCutBlocks(t *testing.T, c cutCluster, cc *grpc.ClientConn) {
 }
 
 func TestCutsWhileNodesDie(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("set DC_LONG")
-	}
 	t.Parallel()
 	c := startCutCluster(t)
 	cc := c.socket(t, 1)

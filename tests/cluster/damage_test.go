@@ -8,22 +8,20 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/node"
 )
 
 // compare has a group's content compared, asked of node i.
 func (c *Cluster) compare(t *testing.T, i int, g dc.GroupID) *dcpb.AdminCompareGroupReply {
 	t.Helper()
-	cc, err := grpc.NewClient("unix://"+filepath.Join(c.nodes[i-1].dir, node.SocketName), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	cc, err := c.dialAdmin(c.nodes[i-1])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,43 +46,44 @@ func (c *Cluster) compare(t *testing.T, i int, g dc.GroupID) *dcpb.AdminCompareG
 
 // A replica whose files are damaged does not keep its node from starting: it is set aside and fetched anew.
 func TestADamagedReplicaIsFetchedAnew(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	for i := range 10 {
-		c.put(t, i%3+1, fmt.Sprint("t", i))
-	}
-	c.Stop(2)
-	manifests, err := filepath.Glob(filepath.Join(c.nodes[1].dir, "groups", dc.MetaGroup.String(), "shard", "*", "MANIFEST"))
-	if err != nil || len(manifests) != 1 {
-		t.Fatal(manifests, err)
-	}
-	b, err := os.ReadFile(manifests[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	b[0] ^= 0xff
-	if err := os.WriteFile(manifests[0], b, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.put(t, 1, "while it was down")
-	c.Restart(2)
-	c.WaitWhole()
-	c.has(t, 2, "while it was down")
-	for asked := 1; asked <= 3; asked++ { // whoever leads
-		r := c.compare(t, asked, dc.MetaGroup)
-		if len(r.Replicas) != 3 || r.Undecided {
-			t.Errorf("compared: %v", r)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		for i := range 10 {
+			c.put(t, i%3+1, fmt.Sprint("t", i))
 		}
-		for _, x := range r.Replicas {
-			if x.Differs || x.Err != "" || x.Rows < 11 {
-				t.Errorf("after it was fetched: %v", x)
+		c.Stop(2)
+		manifests, err := filepath.Glob(filepath.Join(c.nodes[1].dir, "groups", dc.MetaGroup.String(), "shard", "*", "MANIFEST"))
+		if err != nil || len(manifests) != 1 {
+			t.Fatal(manifests, err)
+		}
+		b, err := os.ReadFile(manifests[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		b[0] ^= 0xff
+		if err := os.WriteFile(manifests[0], b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c.put(t, 1, "while it was down")
+		c.Restart(2)
+		c.WaitWhole()
+		c.has(t, 2, "while it was down")
+		for asked := 1; asked <= 3; asked++ { // whoever leads
+			r := c.compare(t, asked, dc.MetaGroup)
+			if len(r.Replicas) != 3 || r.Undecided {
+				t.Errorf("compared: %v", r)
+			}
+			for _, x := range r.Replicas {
+				if x.Differs || x.Err != "" || x.Rows < 11 {
+					t.Errorf("after it was fetched: %v", x)
+				}
 			}
 		}
-	}
-	kept, err := filepath.Glob(filepath.Join(c.nodes[1].dir, "aside", dc.MetaGroup.String()+"-*", "*", "MANIFEST"))
-	if err != nil || len(kept) != 1 {
-		t.Errorf("the damaged state is not kept: %v %v", kept, err)
-	}
+		kept, err := filepath.Glob(filepath.Join(c.nodes[1].dir, "aside", dc.MetaGroup.String()+"-*", "*", "MANIFEST"))
+		if err != nil || len(kept) != 1 {
+			t.Errorf("the damaged state is not kept: %v %v", kept, err)
+		}
+	})
 }
 
 // flip changes one letter of a stored value in the files of a stopped shard, as a disk or memory may.
@@ -127,51 +126,52 @@ func flip(t *testing.T, shard, value string) {
 
 // A row that became another on one node's disk is found when the replicas are compared, and that replica is fetched anew, whether or not it leads.
 func TestAReplicaThatDiffersIsRebuilt(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	for i := range 10 {
-		c.put(t, i%3+1, fmt.Sprint("row", i))
-	}
-	c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the rows
-	for _, leads := range []bool{false, true} {
-		victim := int(c.group(t, "meta").Leader)
-		if !leads {
-			victim = victim%3 + 1
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		for i := range 10 {
+			c.put(t, i%3+1, fmt.Sprint("row", i))
 		}
-		c.Stop(victim)
-		flip(t, filepath.Join(c.nodes[victim-1].dir, "groups", dc.MetaGroup.String(), "shard"), "row7")
-		c.Restart(victim)
-		c.WaitWhole()
-		if leads {
-			c.Wait("the wrong replica to lead", func(st *dcpb.MetaStatusReply) string {
-				if st.Groups[0].Leader == uint64(victim) {
-					return ""
-				}
-				return fmt.Sprint(c.Meta(victim).MoveGroup(t.Context(), client.GroupMove{Group: "meta", Leader: fmt.Sprint("node", victim)}))
-			})
-		}
-		var wrong []uint64
-		for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
-			if x.Differs {
-				wrong = append(wrong, x.Node)
+		c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the rows
+		for _, leads := range []bool{false, true} {
+			victim := int(c.group(t, "meta").Leader)
+			if !leads {
+				victim = victim%3 + 1
 			}
-		}
-		if len(wrong) != 1 || wrong[0] != uint64(victim) {
-			t.Fatalf("found to differ: %v, want %d (leads: %v)", wrong, victim, leads)
-		}
-		c.Wait("all replicas to be alike", func(st *dcpb.MetaStatusReply) string {
+			c.Stop(victim)
+			flip(t, filepath.Join(c.nodes[victim-1].dir, "groups", dc.MetaGroup.String(), "shard"), "row7")
+			c.Restart(victim)
+			c.WaitWhole()
+			if leads {
+				c.Wait("the wrong replica to lead", func(st *dcpb.MetaStatusReply) string {
+					if st.Groups[0].Leader == uint64(victim) {
+						return ""
+					}
+					return fmt.Sprint(c.Meta(victim).MoveGroup(t.Context(), client.GroupMove{Group: "meta", Leader: fmt.Sprint("node", victim)}))
+				})
+			}
+			var wrong []uint64
 			for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
-				if x.Differs || x.Err != "" {
-					return fmt.Sprint(x)
+				if x.Differs {
+					wrong = append(wrong, x.Node)
 				}
 			}
-			return ""
-		})
-		c.WaitWhole()
-		c.has(t, victim, "row7")
-		kept, err := filepath.Glob(filepath.Join(c.nodes[victim-1].dir, "aside", dc.MetaGroup.String()+"-*"))
-		if err != nil || len(kept) == 0 {
-			t.Errorf("the wrong state is not kept: %v %v", kept, err)
+			if len(wrong) != 1 || wrong[0] != uint64(victim) {
+				t.Fatalf("found to differ: %v, want %d (leads: %v)", wrong, victim, leads)
+			}
+			c.Wait("all replicas to be alike", func(st *dcpb.MetaStatusReply) string {
+				for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
+					if x.Differs || x.Err != "" {
+						return fmt.Sprint(x)
+					}
+				}
+				return ""
+			})
+			c.WaitWhole()
+			c.has(t, victim, "row7")
+			kept, err := filepath.Glob(filepath.Join(c.nodes[victim-1].dir, "aside", dc.MetaGroup.String()+"-*"))
+			if err != nil || len(kept) == 0 {
+				t.Errorf("the wrong state is not kept: %v %v", kept, err)
+			}
 		}
-	}
+	})
 }

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -80,67 +80,65 @@ func (s *lateStream) RecvMsg(m any) error {
 // A file is changed as soon as the old leader has left. Its reader must see that, also if it has not noticed the change
 // of leader and still trusts its lease.
 func TestNoCacheIsStaleInAPlannedChangeOfLeader(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("set DC_LONG")
-	}
-	t.Parallel()
-	c := Start(t, 3)
-	link := &lateLink{Client: c.Client(1)}
-	reader := client.NewData(client.New(client.Config{Node: 1, Nodes: link, Directory: link}), client.DataConfig{})
-	defer reader.Close()
-	defer link.deaf.Store(false)
-	writer := client.NewData(c.Client(2), client.DataConfig{})
-	defer writer.Close()
-	write := func(mtime int64) {
-		eventually(t, "a write", func(ctx context.Context) error {
-			_, err := writer.SetAttr(ctx, file.Root, file.SetAttr{Mtime: &mtime})
-			return err
-		})
-	}
-	moveTo := func(i int) (arrived func()) {
-		eventually(t, "the move", func(ctx context.Context) error {
-			return c.Meta(1).MoveGroup(ctx, client.GroupMove{Group: "data/0", Leader: fmt.Sprint("node", i)})
-		})
-		return func() {
-			eventually(t, "the new leader", func(context.Context) error {
-				if now := c.leaderOf(t, "data/0"); now != i {
-					return fmt.Errorf("node %d leads", now)
-				}
-				return nil
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		link := &lateLink{Client: c.Client(1)}
+		reader := client.NewData(client.New(client.Config{Node: 1, Nodes: link, Directory: link}), client.DataConfig{})
+		defer reader.Close()
+		defer link.deaf.Store(false)
+		writer := client.NewData(c.Client(2), client.DataConfig{})
+		defer writer.Close()
+		write := func(mtime int64) {
+			eventually(t, "a write", func(ctx context.Context) error {
+				_, err := writer.SetAttr(ctx, file.Root, file.SetAttr{Mtime: &mtime})
+				return err
 			})
 		}
-	}
-	moveTo(1)()
-	write(0)
-	for round := int64(1); round <= 4; round++ {
-		eventually(t, "a lease", func(ctx context.Context) error {
-			_, err := reader.Stat(ctx, file.Root, 0)
-			if _, left := reader.Leased(file.Root); err == nil && left <= 0 {
-				return errors.New("none yet")
+		moveTo := func(i int) (arrived func()) {
+			eventually(t, "the move", func(ctx context.Context) error {
+				return c.Meta(1).MoveGroup(ctx, client.GroupMove{Group: "data/0", Leader: fmt.Sprint("node", i)})
+			})
+			return func() {
+				eventually(t, "the new leader", func(context.Context) error {
+					if now := c.leaderOf(t, "data/0"); now != i {
+						return fmt.Errorf("node %d leads", now)
+					}
+					return nil
+				})
 			}
-			return err
-		})
-		// The status can still name a leader that the balancer has just replaced, so the stream says who leads.
-		stream := link.inUse.Load()
-		link.deaf.Store(round%2 == 1)
-		arrived := moveTo(int(stream.node)%3 + 1)
-		select {
-		case <-stream.ended:
-		case <-time.After(patience):
-			t.Fatalf("round %d: the stream to %v stays open, and node %d leads", round, stream.node,
-				c.leaderOf(t, "data/0"))
 		}
-		began := time.Now()
-		write(round)
-		t.Logf("round %d, deaf %v: the write took %v", round, link.deaf.Load(), time.Since(began))
-		eventually(t, "a read", func(ctx context.Context) error {
-			a, err := reader.Stat(ctx, file.Root, 0)
-			if err == nil && a.Mtime != round {
-				t.Errorf("read %d after %d was written", a.Mtime, round)
+		moveTo(1)()
+		write(0)
+		for round := int64(1); round <= 4; round++ {
+			eventually(t, "a lease", func(ctx context.Context) error {
+				_, err := reader.Stat(ctx, file.Root, 0)
+				if _, left := reader.Leased(file.Root); err == nil && left <= 0 {
+					return errors.New("none yet")
+				}
+				return err
+			})
+			// The status can still name a leader that the balancer has just replaced, so the stream says who leads.
+			stream := link.inUse.Load()
+			link.deaf.Store(round%2 == 1)
+			arrived := moveTo(int(stream.node)%3 + 1)
+			select {
+			case <-stream.ended:
+			case <-time.After(patience):
+				t.Fatalf("round %d: the stream to %v stays open, and node %d leads", round, stream.node,
+					c.leaderOf(t, "data/0"))
 			}
-			return err
-		})
-		link.deaf.Store(false)
-		arrived()
-	}
+			began := time.Now()
+			write(round)
+			t.Logf("round %d, deaf %v: the write took %v", round, link.deaf.Load(), time.Since(began))
+			eventually(t, "a read", func(ctx context.Context) error {
+				a, err := reader.Stat(ctx, file.Root, 0)
+				if err == nil && a.Mtime != round {
+					t.Errorf("read %d after %d was written", a.Mtime, round)
+				}
+				return err
+			})
+			link.deaf.Store(false)
+			arrived()
+		}
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/client"
@@ -107,88 +108,86 @@ func writeRandomly(t *testing.T, l *client.Lock, id int, rng *rand.Rand, stop *a
 // Watches over random histories, through kills of the leader, checked as etcd checks its own: ordered, unique, atomic, resumable, reliable,
 // bookmarkable, and right about what was before.
 func TestWatchesTellRandomHistoriesThroughKills(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than 15 seconds")
-	}
-	t.Parallel()
-	c := Start(t, 3)
-	c.WaitWhole()
-	var locks []*client.Lock
-	for i := 1; i <= 3; i++ {
-		// Clients of their own, that outlive the daemons: they stand for those on other nodes.
-		l := client.NewLock(c.outsider(i))
-		defer l.Close(context.WithoutCancel(t.Context()))
-		locks = append(locks, l)
-	}
-	for _, d := range []string{"w", "w/a", "w/b", "w/b/c"} {
-		if _, err := locks[0].Mkdir(t.Context(), d, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	var watching, writing sync.WaitGroup
-	watches := []*told{
-		{name: "all", watch: client.LockWatch{From: 1, Recursive: true, Before: true}},
-		{name: "now on", watch: client.LockWatch{Path: "w", Recursive: true, Before: true}},
-		{name: "below", watch: client.LockWatch{From: 1, Path: "w/b", Recursive: true}},
-		{name: "directly in", watch: client.LockWatch{From: 1, Path: "w/b"}},
-		{name: "one file", watch: client.LockWatch{From: 1, Path: "w/a/f1", Before: true}},
-		{name: "from later on", watch: client.LockWatch{From: 300, Recursive: true, Before: true}},
-	}
-	asked := map[string]client.LockWatch{}
-	for i, w := range watches {
-		asked[w.name] = w.watch
-		watching.Go(func() { w.run(ctx, locks[i%3], rand.New(rand.NewPCG(7, uint64(i)))) })
-	}
-	defer watching.Wait()
-	defer cancel()
-	var stop atomic.Bool
-	acks := make([][]acked, 3)
-	for i, l := range locks {
-		writing.Go(func() { acks[i] = writeRandomly(t, l, i, rand.New(rand.NewPCG(8, uint64(i))), &stop) })
-	}
-	for range 2 {
-		time.Sleep(500 * time.Millisecond)
-		leader := c.lockLeader(t)
-		c.Kill(leader)
-		time.Sleep(500 * time.Millisecond)
-		c.Restart(leader)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
 		c.WaitWhole()
-	}
-	stop.Store(true)
-	writing.Wait()
-	f, err := locks[0].Put(t.Context(), "w/last", client.LockPut{Value: []byte("end")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	last := f.Version
-	for deadline := time.Now().Add(40 * time.Second); ; time.Sleep(20 * time.Millisecond) { // markers come every ten seconds
-		missing := ""
-		for _, w := range watches {
-			if !w.reached(last) {
-				missing += " " + w.name
+		var locks []*client.Lock
+		for i := 1; i <= 3; i++ {
+			// Clients of their own, that outlive the daemons: they stand for those on other nodes.
+			l := client.NewLock(c.outsider(i))
+			defer l.Close(context.WithoutCancel(t.Context()))
+			locks = append(locks, l)
+		}
+		for _, d := range []string{"w", "w/a", "w/b", "w/b/c"} {
+			if _, err := locks[0].Mkdir(t.Context(), d, 0o755); err != nil {
+				t.Fatal(err)
 			}
 		}
-		if missing == "" {
-			break
+		ctx, cancel := context.WithCancel(t.Context())
+		var watching, writing sync.WaitGroup
+		watches := []*told{
+			{name: "all", watch: client.LockWatch{From: 1, Recursive: true, Before: true}},
+			{name: "now on", watch: client.LockWatch{Path: "w", Recursive: true, Before: true}},
+			{name: "below", watch: client.LockWatch{From: 1, Path: "w/b", Recursive: true}},
+			{name: "directly in", watch: client.LockWatch{From: 1, Path: "w/b"}},
+			{name: "one file", watch: client.LockWatch{From: 1, Path: "w/a/f1", Before: true}},
+			{name: "from later on", watch: client.LockWatch{From: 300, Recursive: true, Before: true}},
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("not told up to revision %d:%s", last, missing)
+		asked := map[string]client.LockWatch{}
+		for i, w := range watches {
+			asked[w.name] = w.watch
+			watching.Go(func() { w.run(ctx, locks[i%3], rand.New(rand.NewPCG(7, uint64(i)))) })
 		}
-	}
-	cancel()
-	watching.Wait()
-	for _, w := range watches {
-		if w.err != nil {
-			t.Fatalf("%s: %v", w.name, w.err)
+		defer watching.Wait()
+		defer cancel()
+		var stop atomic.Bool
+		acks := make([][]acked, 3)
+		for i, l := range locks {
+			writing.Go(func() { acks[i] = writeRandomly(t, l, i, rand.New(rand.NewPCG(8, uint64(i))), &stop) })
 		}
-	}
-	checkHistory(t, watches[0].revs, last)
-	checkAcks(t, watches[0].revs, acks)
-	for _, w := range watches[1:] {
-		checkPart(t, w, asked[w.name], watches[0].revs)
-	}
-	t.Logf("%d revisions", last)
+		for range 2 {
+			time.Sleep(500 * time.Millisecond)
+			leader := c.lockLeader(t)
+			c.Kill(leader)
+			time.Sleep(500 * time.Millisecond)
+			c.Restart(leader)
+			c.WaitWhole()
+		}
+		stop.Store(true)
+		writing.Wait()
+		f, err := locks[0].Put(t.Context(), "w/last", client.LockPut{Value: []byte("end")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		last := f.Version
+		for deadline := time.Now().Add(40 * time.Second); ; time.Sleep(20 * time.Millisecond) { // markers come every ten seconds
+			missing := ""
+			for _, w := range watches {
+				if !w.reached(last) {
+					missing += " " + w.name
+				}
+			}
+			if missing == "" {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("not told up to revision %d:%s", last, missing)
+			}
+		}
+		cancel()
+		watching.Wait()
+		for _, w := range watches {
+			if w.err != nil {
+				t.Fatalf("%s: %v", w.name, w.err)
+			}
+		}
+		checkHistory(t, watches[0].revs, last)
+		checkAcks(t, watches[0].revs, acks)
+		for _, w := range watches[1:] {
+			checkPart(t, w, asked[w.name], watches[0].revs)
+		}
+		t.Logf("%d revisions", last)
+	})
 }
 
 // lockLeader waits for a leader of the lock group.

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/internal/need"
 	"missingos/srv/node"
 )
 
@@ -244,7 +245,7 @@ ruleset(name="forward") { action(type="omfwd" target="%[2]s" port="%[3]s" protoc
 func logFromRsyslog(r logRig) {
 	const rsyslogd = "/usr/sbin/rsyslogd"
 	if _, err := os.Stat(rsyslogd); err != nil {
-		r.Skip("rsyslog is not installed: run tests/tools/deps long")
+		need.Missing(r.T, rsyslogd)
 	}
 	host, port, _ := net.SplitHostPort(r.syslogAddress(3))
 	for i, options := range []string{"", `tcp_framing="octet-counted" template="RSYSLOG_ForwardFormat"`} {

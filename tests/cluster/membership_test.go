@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/client"
@@ -138,186 +139,184 @@ func (c *Cluster) even() {
 }
 
 func TestANodeIsDrainedUndrainedAndDecommissioned(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than 15 seconds")
-	}
-	t.Parallel()
-	c := Start(t, 5)
-	c.Wait("five voters of meta", func(st *dcpb.MetaStatusReply) string {
-		if g := st.Groups[0]; g.Change != "" || len(g.Replicas) != 5 {
-			return fmt.Sprint(g)
-		}
-		return ""
-	})
-	c.even()
-	victim := int(c.group(t, "meta").Leader)
-	other := victim%5 + 1
-	name := fmt.Sprint("node", victim)
-	w := c.writer(t, other)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 5)
+		c.Wait("five voters of meta", func(st *dcpb.MetaStatusReply) string {
+			if g := st.Groups[0]; g.Change != "" || len(g.Replicas) != 5 {
+				return fmt.Sprint(g)
+			}
+			return ""
+		})
+		c.even()
+		victim := int(c.group(t, "meta").Leader)
+		other := victim%5 + 1
+		name := fmt.Sprint("node", victim)
+		w := c.writer(t, other)
 
-	if err := c.Meta(other).Drain(t.Context(), name, true); err != nil {
-		t.Fatal(err)
-	}
-	c.settled(t, uint64(victim))
-	n, err := c.Meta(other).Node(t.Context(), name)
-	if err != nil || n.State != "draining" || n.Leaders != 0 || n.Replicas != 0 {
-		t.Errorf("the drained node is %+v, %v", n, err)
-	}
-	if g := c.group(t, "meta"); len(g.Replicas) != 3 {
-		t.Errorf("meta has %d replicas while four nodes are open, want 3", len(g.Replicas))
-	}
-	if err := c.Meta(other).Drain(t.Context(), name, false); err != nil {
-		t.Fatal(err)
-	}
-	c.Wait("five voters of meta", func(st *dcpb.MetaStatusReply) string {
-		if g := st.Groups[0]; g.Change != "" || len(g.Replicas) != 5 {
-			return fmt.Sprint(g)
+		if err := c.Meta(other).Drain(t.Context(), name, true); err != nil {
+			t.Fatal(err)
 		}
-		return ""
-	})
-	c.even()
+		c.settled(t, uint64(victim))
+		n, err := c.Meta(other).Node(t.Context(), name)
+		if err != nil || n.State != "draining" || n.Leaders != 0 || n.Replicas != 0 {
+			t.Errorf("the drained node is %+v, %v", n, err)
+		}
+		if g := c.group(t, "meta"); len(g.Replicas) != 3 {
+			t.Errorf("meta has %d replicas while four nodes are open, want 3", len(g.Replicas))
+		}
+		if err := c.Meta(other).Drain(t.Context(), name, false); err != nil {
+			t.Fatal(err)
+		}
+		c.Wait("five voters of meta", func(st *dcpb.MetaStatusReply) string {
+			if g := st.Groups[0]; g.Change != "" || len(g.Replicas) != 5 {
+				return fmt.Sprint(g)
+			}
+			return ""
+		})
+		c.even()
 
-	running := c.Node(victim)
-	if err := c.Meta(other).Decommission(t.Context(), name); err != nil {
-		t.Fatal(err)
-	}
-	select {
-	case err := <-running.Ended():
-		if !errors.Is(err, dc.Stale) || !strings.Contains(err.Error(), "has been removed from the cluster") {
-			t.Errorf("the decommissioned node ended with %v, want that it has been removed", err)
+		running := c.Node(victim)
+		if err := c.Meta(other).Decommission(t.Context(), name); err != nil {
+			t.Fatal(err)
 		}
-	case <-time.After(patience):
-		t.Error("the decommissioned node goes on")
-	}
-	c.Stop(victim)
-	c.Wait("the node to be removed", func(st *dcpb.MetaStatusReply) string {
-		if n := st.Nodes[victim-1]; n.State != "removed" {
-			return fmt.Sprint(n)
+		select {
+		case err := <-running.Ended():
+			if !errors.Is(err, dc.Stale) || !strings.Contains(err.Error(), "has been removed from the cluster") {
+				t.Errorf("the decommissioned node ended with %v, want that it has been removed", err)
+			}
+		case <-time.After(patience):
+			t.Error("the decommissioned node goes on")
 		}
-		return ""
+		c.Stop(victim)
+		c.Wait("the node to be removed", func(st *dcpb.MetaStatusReply) string {
+			if n := st.Nodes[victim-1]; n.State != "removed" {
+				return fmt.Sprint(n)
+			}
+			return ""
+		})
+		c.settled(t, uint64(victim))
+		w.check(t, c, other)
 	})
-	c.settled(t, uint64(victim))
-	w.check(t, c, other)
 }
 
 func TestDecommissionIsRefusedWithTooFewNodes(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 3)
-	err := c.Meta(1).Decommission(t.Context(), "node3")
-	if !errors.Is(err, dc.Busy) || !strings.Contains(err.Error(), "add a node first") {
-		t.Errorf("got %v, want busy and what to do", err)
-	}
-	if err := c.Meta(1).Drain(t.Context(), "node3", true); err != nil {
-		t.Fatal(err)
-	}
-	c.Wait("the leaderships to leave", func(st *dcpb.MetaStatusReply) string {
-		if n := st.Nodes[2]; n.Leaders > 0 || n.Replicas != 6 || len(n.Waits) < 6 {
-			return fmt.Sprint(n)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		err := c.Meta(1).Decommission(t.Context(), "node3")
+		if !errors.Is(err, dc.Busy) || !strings.Contains(err.Error(), "add a node first") {
+			t.Errorf("got %v, want busy and what to do", err)
 		}
-		return ""
+		if err := c.Meta(1).Drain(t.Context(), "node3", true); err != nil {
+			t.Fatal(err)
+		}
+		c.Wait("the leaderships to leave", func(st *dcpb.MetaStatusReply) string {
+			if n := st.Nodes[2]; n.Leaders > 0 || n.Replicas != 6 || len(n.Waits) < 6 {
+				return fmt.Sprint(n)
+			}
+			return ""
+		})
+		if g := c.group(t, "kv/0"); !slices.Contains(g.Reasons, "node3 is draining, and no other node is available to take its replica") {
+			t.Errorf("no reason why the replica stays: %v", g.Reasons)
+		}
 	})
-	if g := c.group(t, "kv/0"); !slices.Contains(g.Reasons, "node3 is draining, and no other node is available to take its replica") {
-		t.Errorf("no reason why the replica stays: %v", g.Reasons)
-	}
 }
 
 func TestReplicasAreSpreadOverZones(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than 15 seconds")
-	}
-	t.Parallel()
-	zones, started := []string{"a", "a", "a", "b", "c"}, 0
-	c := Start(t, 3, Configure(func(cfg *node.Config) {
-		cfg.Labels = map[string]string{"zone": zones[started%len(zones)]}
-		started++
-	}))
-	c.Add()
-	c.Add()
-	spread := func(st *dcpb.MetaStatusReply) string {
-		for _, g := range st.Groups {
-			used := map[string]bool{}
-			for _, r := range g.Replicas {
-				used[st.Nodes[r.Node-1].Labels["zone"]] = true
+	synctest.Test(t, func(t *testing.T) {
+		zones, started := []string{"a", "a", "a", "b", "c"}, 0
+		c := Start(t, 3, Configure(func(cfg *node.Config) {
+			cfg.Labels = map[string]string{"zone": zones[started%len(zones)]}
+			started++
+		}))
+		c.Add()
+		c.Add()
+		spread := func(st *dcpb.MetaStatusReply) string {
+			for _, g := range st.Groups {
+				used := map[string]bool{}
+				for _, r := range g.Replicas {
+					used[st.Nodes[r.Node-1].Labels["zone"]] = true
+				}
+				if g.Change != "" || len(used) != 3 {
+					return fmt.Sprintf("group %s is in zones %v: %s", g.Name, used, g.Change)
+				}
 			}
-			if g.Change != "" || len(used) != 3 {
-				return fmt.Sprintf("group %s is in zones %v: %s", g.Name, used, g.Change)
+			return ""
+		}
+		c.Wait("every group to be in three zones", spread)
+		// With another label at its start, the zones are a, b, b, b, c: what node 4 and 5 hold is elsewhere again.
+		w := c.writer(t, 1)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		if err := c.Meta(1).Label(ctx, "node5", map[string]string{"zone": "b"}); err != nil {
+			t.Fatal(err)
+		}
+		c.Stop(2)
+		started = 4 // the zone of node 2 is c now
+		c.Restart(2)
+		c.Wait("every group to be in three zones again", func(st *dcpb.MetaStatusReply) string {
+			if z := st.Nodes[1].Labels["zone"]; z != "c" {
+				return "node 2 is in zone " + z
 			}
-		}
-		return ""
-	}
-	c.Wait("every group to be in three zones", spread)
-	// With another label at its start, the zones are a, b, b, b, c: what node 4 and 5 hold is elsewhere again.
-	w := c.writer(t, 1)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	if err := c.Meta(1).Label(ctx, "node5", map[string]string{"zone": "b"}); err != nil {
-		t.Fatal(err)
-	}
-	c.Stop(2)
-	started = 4 // the zone of node 2 is c now
-	c.Restart(2)
-	c.Wait("every group to be in three zones again", func(st *dcpb.MetaStatusReply) string {
-		if z := st.Nodes[1].Labels["zone"]; z != "c" {
-			return "node 2 is in zone " + z
-		}
-		return spread(st)
+			return spread(st)
+		})
+		w.check(t, c, 3)
 	})
-	w.check(t, c, 3)
 }
 
 func TestAPersonMovesGroups(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 4)
-	c.settled(t)
-	c.even()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	g := c.group(t, "kv/0")
-	var on []uint64
-	for _, r := range g.Replicas {
-		on = append(on, r.Node)
-	}
-	spare := 10 - on[0] - on[1] - on[2]
-	name := func(n uint64) string { return fmt.Sprint("node", n) }
-	m := c.Meta(1)
-	for _, tt := range []struct {
-		move client.GroupMove
-		want dc.Kind
-		says string
-	}{
-		{client.GroupMove{Group: "nosuch", From: "node1", To: "node2"}, dc.NotFound, "no such group"},
-		{client.GroupMove{Group: "kv/0"}, dc.Invalid, "nothing to move"},
-		{client.GroupMove{Group: "kv/0", From: "node1"}, dc.Invalid, "both --from and --to"},
-		{client.GroupMove{Group: "kv/0", From: name(spare), To: name(on[0])}, dc.Invalid, "no replica on " + name(spare)},
-		{client.GroupMove{Group: "kv/0", From: name(on[1]), To: name(on[0])}, dc.Exists, "a node cannot hold two"},
-		{client.GroupMove{Group: "kv/0", From: name(on[0]), To: "node9"}, dc.NotFound, "no node node9"},
-		{client.GroupMove{Group: "kv/0", Leader: name(spare)}, dc.Invalid, "it has no replica of the group"},
-		{client.GroupMove{Group: "kv/0", Leader: name(on[0]), Automatic: true}, dc.Invalid, "cannot be combined"},
-	} {
-		if err := m.MoveGroup(ctx, tt.move); !errors.Is(err, tt.want) || !strings.Contains(err.Error(), tt.says) {
-			t.Errorf("%+v: got %v, want %v that says %q", tt.move, err, tt.want, tt.says)
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 4)
+		c.settled(t)
+		c.even()
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		g := c.group(t, "kv/0")
+		var on []uint64
+		for _, r := range g.Replicas {
+			on = append(on, r.Node)
 		}
-	}
-	w := c.writer(t, 1)
-	from := g.Leader // the victim leads: it hands over before it goes
-	if err := m.MoveGroup(ctx, client.GroupMove{Group: "g5", From: name(from), To: name(spare), Leader: name(spare)}); err != nil {
-		t.Fatal(err)
-	}
-	c.Wait("the move", func(st *dcpb.MetaStatusReply) string {
-		g := st.Groups[4]
-		if g.Change != "" || g.Leader != spare || !g.Pinned || len(g.Replicas) != 3 {
-			return fmt.Sprint(g)
+		spare := 10 - on[0] - on[1] - on[2]
+		name := func(n uint64) string { return fmt.Sprint("node", n) }
+		m := c.Meta(1)
+		for _, tt := range []struct {
+			move client.GroupMove
+			want dc.Kind
+			says string
+		}{
+			{client.GroupMove{Group: "nosuch", From: "node1", To: "node2"}, dc.NotFound, "no such group"},
+			{client.GroupMove{Group: "kv/0"}, dc.Invalid, "nothing to move"},
+			{client.GroupMove{Group: "kv/0", From: "node1"}, dc.Invalid, "both --from and --to"},
+			{client.GroupMove{Group: "kv/0", From: name(spare), To: name(on[0])}, dc.Invalid, "no replica on " + name(spare)},
+			{client.GroupMove{Group: "kv/0", From: name(on[1]), To: name(on[0])}, dc.Exists, "a node cannot hold two"},
+			{client.GroupMove{Group: "kv/0", From: name(on[0]), To: "node9"}, dc.NotFound, "no node node9"},
+			{client.GroupMove{Group: "kv/0", Leader: name(spare)}, dc.Invalid, "it has no replica of the group"},
+			{client.GroupMove{Group: "kv/0", Leader: name(on[0]), Automatic: true}, dc.Invalid, "cannot be combined"},
+		} {
+			if err := m.MoveGroup(ctx, tt.move); !errors.Is(err, tt.want) || !strings.Contains(err.Error(), tt.says) {
+				t.Errorf("%+v: got %v, want %v that says %q", tt.move, err, tt.want, tt.says)
+			}
 		}
-		return ""
+		w := c.writer(t, 1)
+		from := g.Leader // the victim leads: it hands over before it goes
+		if err := m.MoveGroup(ctx, client.GroupMove{Group: "g5", From: name(from), To: name(spare), Leader: name(spare)}); err != nil {
+			t.Fatal(err)
+		}
+		c.Wait("the move", func(st *dcpb.MetaStatusReply) string {
+			g := st.Groups[4]
+			if g.Change != "" || g.Leader != spare || !g.Pinned || len(g.Replicas) != 3 {
+				return fmt.Sprint(g)
+			}
+			return ""
+		})
+		c.settled(t)
+		w.check(t, c, 2)
+		if err := m.MoveGroup(ctx, client.GroupMove{Group: "kv/0", Automatic: true}); err != nil {
+			t.Fatal(err)
+		}
+		if g := c.group(t, "kv/0"); g.Pinned || g.Prefer != 0 {
+			t.Errorf("given back: %v", g)
+		}
 	})
-	c.settled(t)
-	w.check(t, c, 2)
-	if err := m.MoveGroup(ctx, client.GroupMove{Group: "kv/0", Automatic: true}); err != nil {
-		t.Fatal(err)
-	}
-	if g := c.group(t, "kv/0"); g.Pinned || g.Prefer != 0 {
-		t.Errorf("given back: %v", g)
-	}
 }
 
 // Nodes die and come, the leader of meta among them, while replicas move. Nothing acknowledged is lost, and in the end everything is whole and even.

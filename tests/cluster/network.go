@@ -13,6 +13,7 @@ import (
 // A network carries the nodes' connections and breaks them on demand. Nodes are numbered from 1.
 type network struct {
 	number    int32
+	memory    *memory // nil if it uses TCP
 	mu        sync.Mutex
 	changed   *sync.Cond
 	addresses map[string]int // of listeners
@@ -27,6 +28,9 @@ func newNetwork() *network {
 	n := &network{number: networks.Add(1), addresses: map[string]int{}, cut: map[[2]int]bool{}, stalled: map[int]bool{}, conns: map[*conn]struct{}{}}
 	n.dropped, n.delay = map[[2]int]bool{}, map[int]time.Duration{}
 	n.changed = sync.NewCond(&n.mu)
+	if inBubble() {
+		n.memory = &memory{listeners: map[string]*memoryListener{}, lastPort: 30000}
+	}
 	return n
 }
 
@@ -35,19 +39,38 @@ var networks atomic.Int32
 
 // host is an address of node i's own: its port can't be taken while it is down, by an outgoing connection (those are from 127.0.0.1) or another node.
 func (n *network) host(i int) string {
-	return fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%254, n.number, i)
+	return fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%254, n.number%256, i)
 }
 
 // listen gives node i a listener on a free port, or on the one it had.
 func (n *network) listen(i int, address string) (net.Listener, error) {
-	lis, err := net.Listen("tcp", address)
+	lis, err := n.bind(address)
 	if err != nil {
 		return nil, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.addresses[lis.Addr().String()] = i
+	return lis, nil
+}
+
+func (n *network) bind(address string) (net.Listener, error) {
+	if n.memory != nil {
+		return n.memory.listen(address)
+	}
+	lis, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, err
+	}
 	return listener{lis.(*net.TCPListener)}, nil
+}
+
+// Dial opens a connection that no fault touches.
+func (n *network) Dial(kind, address string) (net.Conn, error) {
+	if n.memory != nil {
+		return n.memory.dial(address)
+	}
+	return net.DialTimeout(kind, address, time.Second)
 }
 
 // A listener frees its port when it is closed. Closing alone leaves the socket listening until its last reference is
@@ -71,7 +94,7 @@ func (n *network) dialer(from int) func(network, address string) (net.Conn, erro
 		if refused {
 			return nil, fmt.Errorf("connection from node %d to node %d is cut", from, to)
 		}
-		raw, err := net.DialTimeout(kind, address, time.Second)
+		raw, err := n.Dial(kind, address)
 		if err != nil {
 			return nil, err
 		}

@@ -18,6 +18,7 @@ import (
 // outsider is how a client in a process of its own reaches the nodes: with the key of one of them, over sockets, by what it knew of the cluster when it
 // started.
 type outsider struct {
+	net    *network
 	id     *pki.Identity
 	status *dcpb.MetaStatusReply
 
@@ -42,7 +43,7 @@ func (c *Cluster) outsider(i int) *client.Client {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o := &outsider{id: id, status: st, conns: map[dc.NodeID]*rpc.Mux{}}
+	o := &outsider{net: c.net, id: id, status: st, conns: map[dc.NodeID]*rpc.Mux{}}
 	c.t.Cleanup(o.close)
 	return client.New(client.Config{Node: id.Node, Nodes: o, Directory: o})
 }
@@ -86,12 +87,12 @@ func (o *outsider) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 	}
 	for _, node := range o.status.Nodes {
 		if node.Id == uint64(n) {
-			cc, err := grpc.NewClient("passthrough:///"+node.Address, grpc.WithTransportCredentials(credentials.NewTLS(o.id.Client(n))))
+			dial := func(context.Context) (net.Conn, error) { return o.net.Dial("tcp", node.Address) }
+			cc, err := grpc.NewClient("passthrough:///"+node.Address,
+				grpc.WithTransportCredentials(credentials.NewTLS(o.id.Client(n))),
+				grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }))
 			if err != nil {
 				return nil, err
-			}
-			dial := func(ctx context.Context) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "tcp", node.Address)
 			}
 			o.under, o.conns[n] = append(o.under, cc), rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: o.id.Client(n)})
 			return o.conns[n], nil

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"math"
-	"os"
 	"testing"
 	"time"
 
@@ -427,9 +426,6 @@ func (f *workerFiles) locks() {
 
 // unacknowledgedLease has the worker renew a lease that it never gives up. It takes the time of two leases.
 func (f *workerFiles) unacknowledgedLease() {
-	if os.Getenv("DC_LONG") == "" {
-		return
-	}
 	ctx, cancel := context.WithCancel(f.t.Context())
 	defer cancel()
 	d := dcpb.NewDataClient(f.w.conns[f.w.daemon.Node].grpc)

@@ -23,9 +23,6 @@ import (
 
 // With six nodes that were all members, every node would get replicas and meta would have five.
 func TestWorkersHoldNothing(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("starts six nodes; set DC_LONG=1")
-	}
 	t.Parallel()
 	c := startCutCluster(t)
 	workers := []int{c.AddWorker(), c.AddWorker(), c.AddWorker()}

@@ -23,6 +23,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "shim" {
 		os.Exit(shim.Main())
 	}
+	cluster.AllowVirtualTime()
 	os.Exit(m.Run())
 }
 
