@@ -10,11 +10,10 @@ import (
 )
 
 const (
-	shortSchedules     = 100 // with -short
-	schedules          = 200
-	longFixedSchedules = 2000 // with DC_LONG, before as many random ones as longSchedules
-	longSchedules      = 5000
-	depositions        = 30
+	shortSchedules = 100 // with -short
+	schedules      = 2000
+	longSchedules  = 25_000 // new ones, which DC_LONG adds
+	depositions    = 30
 	// Every seed that is a multiple of stormEvery is a storm, in which a fault meets what those before it have left.
 	stormEvery = 25
 )
@@ -76,7 +75,7 @@ func TestSchedules(t *testing.T) {
 		}
 		runSchedules(t, seed, 1)
 	case os.Getenv("DC_LONG") != "":
-		runSchedules(t, 1, longFixedSchedules)
+		runSchedules(t, 1, schedules)
 		runSchedules(t, uint64(time.Now().UnixNano()), longSchedules)
 	case testing.Short():
 		runSchedules(t, 1, shortSchedules)
@@ -104,13 +103,13 @@ func TestTheSimulationBites(t *testing.T) {
 		{"commands without request ids", mutation{noDedupe: true}, faults},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			for seed := uint64(1); seed <= schedules; seed++ {
+			for seed := uint64(1); seed <= 2*shortSchedules; seed++ {
 				if err := simulate(t, seed, gust, c.mut, c.kinds); err != nil {
 					t.Logf("seed %d: %v", seed, err)
 					return
 				}
 			}
-			t.Errorf("not found in %d schedules", schedules)
+			t.Errorf("not found in %d schedules", 2*shortSchedules)
 		})
 	}
 }
