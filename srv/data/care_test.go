@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	srvdata "missingos/srv/data"
 	"missingos/srv/data/datatest"
@@ -208,32 +209,39 @@ func TestAMissingCopyIsPutBackInItsPlace(t *testing.T) {
 }
 
 func TestBlocksWrittenToTwoNodesGetTheThirdCopy(t *testing.T) {
-	c := datatest.New(t, 3, datatest.Care(-1))
-	a := create(t, c, "f")
-	c.Stall(3, true)
-	l := write(t, c, 1, a.Ino, 0, []byte("two will do"))
-	if len(l.Nodes) != 2 {
-		t.Fatalf("on %v", l.Nodes)
-	}
-	c.Stall(3, false)
-	wait(t, "three copies", func() bool { return isOn(t, c, l.Block, 3) })
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 3, datatest.Care(-1))
+		a := create(t, c, "f")
+		c.Stall(3, true)
+		l := write(t, c, 1, a.Ino, 0, []byte("two will do"))
+		if len(l.Nodes) != 2 {
+			t.Fatalf("on %v", l.Nodes)
+		}
+		c.Stall(3, false)
+		wait(t, "three copies", func() bool { return isOn(t, c, l.Block, 3) })
+	})
 }
 
 func TestADrainingNodeIsEmptiedAndOldLocationsAreFollowed(t *testing.T) {
-	c := datatest.New(t, 6, datatest.Care(-1))
-	a := create(t, c, "f")
-	want := noise(3, 100_000)
-	l := write(t, c, 1, a.Ino, 0, want)
-	for _, n := range l.Nodes { // one after the other, until none of the old places is left
-		c.Say(n, srvdata.Member{Up: true, Drain: true})
-		wait(t, n.String()+" is empty", func() bool { return c.Store(n).Stats().Blocks == 0 && isOn(t, c, l.Block, 3, n) })
-	}
-	for _, n := range c.Nodes() {
-		got := make([]byte, len(want))
-		if k, err := c.Client(n).ReadBlock(as(t, n), a.Ino, l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got[:k], want) {
-			t.Fatalf("from %s by its old places %v: %d bytes, %v", n, l.Nodes, k, err)
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 6, datatest.Care(-1))
+		a := create(t, c, "f")
+		want := noise(3, 100_000)
+		l := write(t, c, 1, a.Ino, 0, want)
+		for _, n := range l.Nodes { // one after the other, until none of the old places is left
+			c.Say(n, srvdata.Member{Up: true, Drain: true})
+			wait(t, n.String()+" is empty", func() bool {
+				return c.Store(n).Stats().Blocks == 0 && isOn(t, c, l.Block, 3, n)
+			})
 		}
-	}
+		for _, n := range c.Nodes() {
+			got := make([]byte, len(want))
+			k, err := c.Client(n).ReadBlock(as(t, n), a.Ino, l.Block, l.Nodes, 0, got)
+			if err != nil || !bytes.Equal(got[:k], want) {
+				t.Fatalf("from %s by its old places %v: %d bytes, %v", n, l.Nodes, k, err)
+			}
+		}
+	})
 }
 
 func TestANodeThatHasJustFetchedIsEmptiedAtOnce(t *testing.T) {
@@ -330,53 +338,57 @@ func TestCopiesGoWhereLeastFailsTogether(t *testing.T) {
 }
 
 func TestBlocksMoveToANewNodeUntilTheDifferenceIsSmall(t *testing.T) {
-	c := datatest.New(t, 4, datatest.Care(-1), datatest.StoreBytes(8*dc.MiB))
-	c.Cut(4, true)
-	c.Say(4, srvdata.Member{})
-	a := create(t, c, "f")
-	for i := range 40 {
-		write(t, c, 1, a.Ino, int64(i)*100_000, noise(uint64(i), 100_000))
-	}
-	c.Cut(4, false)
-	c.Say(4, srvdata.Member{Up: true})
-	wait(t, "the new node has its share", func() bool {
-		least, most := int64(1<<62), int64(0)
-		for _, n := range c.Nodes() {
-			used := c.Store(n).Stats().Bytes
-			least, most = min(least, used), max(most, used)
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 4, datatest.Care(-1), datatest.StoreBytes(8*dc.MiB))
+		c.Cut(4, true)
+		c.Say(4, srvdata.Member{})
+		a := create(t, c, "f")
+		for i := range 40 {
+			write(t, c, 1, a.Ino, int64(i)*100_000, noise(uint64(i), 100_000))
 		}
-		return most-least < 8*dc.MiB/10
+		c.Cut(4, false)
+		c.Say(4, srvdata.Member{Up: true})
+		wait(t, "the new node has its share", func() bool {
+			least, most := int64(1<<62), int64(0)
+			for _, n := range c.Nodes() {
+				used := c.Store(n).Stats().Bytes
+				least, most = min(least, used), max(most, used)
+			}
+			return most-least < 8*dc.MiB/10
+		})
+		s, err := c.Client(1).Care(as(t, 1))
+		if err != nil || s.Done == 0 || s.Done > 40*3/4 {
+			t.Fatalf("%d of 120 copies have moved, a quarter is enough; %v", s.Done, err)
+		}
 	})
-	s, err := c.Client(1).Care(as(t, 1))
-	if err != nil || s.Done == 0 || s.Done > 40*3/4 {
-		t.Fatalf("%d of 120 copies have moved, a quarter is enough; %v", s.Done, err)
-	}
 }
 
 func TestBlocksThatAreLargeBesideTheStoresDoNotMoveForEver(t *testing.T) {
-	c := datatest.New(t, 4, datatest.Care(-1), datatest.StoreBytes(10*dc.MiB))
-	c.Cut(4, true)
-	c.Say(4, srvdata.Member{})
-	a := create(t, c, "f")
-	for i := range 6 {
-		write(t, c, 1, a.Ino, int64(i)<<20, noise(uint64(i), 1<<20))
-	}
-	c.Cut(4, false)
-	c.Say(4, srvdata.Member{Up: true})
-	done := uint64(0)
-	same := 0
-	wait(t, "nothing moves any more", func() bool {
-		s, err := c.Client(1).Care(as(t, 1))
-		if err != nil || s.Done == 0 || s.Done != done || s.Doing != "" {
-			done, same = s.GetDone(), 0
-			return false
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 4, datatest.Care(-1), datatest.StoreBytes(10*dc.MiB))
+		c.Cut(4, true)
+		c.Say(4, srvdata.Member{})
+		a := create(t, c, "f")
+		for i := range 6 {
+			write(t, c, 1, a.Ino, int64(i)<<20, noise(uint64(i), 1<<20))
 		}
-		same++
-		return same > 150 // longer than balance waits between looks
+		c.Cut(4, false)
+		c.Say(4, srvdata.Member{Up: true})
+		done := uint64(0)
+		same := 0
+		wait(t, "nothing moves any more", func() bool {
+			s, err := c.Client(1).Care(as(t, 1))
+			if err != nil || s.Done == 0 || s.Done != done || s.Doing != "" {
+				done, same = s.GetDone(), 0
+				return false
+			}
+			same++
+			return same > 150 // longer than balance waits between looks
+		})
+		if done > 4 {
+			t.Fatalf("%d copies have moved, 4 are enough", done)
+		}
 	})
-	if done > 4 {
-		t.Fatalf("%d copies have moved, 4 are enough", done)
-	}
 }
 
 func TestAFullNodeIsPassedOverAndOthersTakeItsBlocks(t *testing.T) {

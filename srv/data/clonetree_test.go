@@ -22,7 +22,7 @@ import (
 // withSource runs a test on the tree "top", which lies in three groups and has a file with names in two.
 func withSource(t *testing.T, test func(x tree, want []string), opts ...datatest.Option) {
 	synctest.Test(t, func(t *testing.T) {
-		x := treeOf(t, datatest.New(t, 3, append(opts, datatest.Groups(groups))...), 2)
+		x := treeOf(t, datatest.New(t, 3, append(opts, datatest.Groups(groups), datatest.LongLeases())...), 2)
 		x.dirIn(1, "top")
 		x.dirIn(2, "top/sub")
 		x.run("create f", "rename f top/f", "link top/f top/sub/f")
@@ -108,9 +108,6 @@ func TestACloneWhoseNodeDiesAtAnyStepIsWholeOrAbsent(t *testing.T) {
 }
 
 func TestSnapshotsAndClonesSurviveNewLeadersAtAnyStep(t *testing.T) {
-	if rounds(1) == 1 {
-		t.Skip("takes a cluster for each call; set DC_LONG=1")
-	}
 	match := func(q any) bool {
 		name := fmt.Sprintf("%T", q)
 		return isCloneStep(q) || strings.Contains(name, "Snapshot") || strings.Contains(name, "Command")

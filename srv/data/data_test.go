@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -115,22 +116,25 @@ func TestWritesGoRoundADeadNodeAndReadsToo(t *testing.T) {
 }
 
 func TestAStalledNodeIsWaitedForOnce(t *testing.T) {
-	c := datatest.New(t, 3)
-	a := create(t, c, "f")
-	c.Stall(3, true)
-	write(t, c, 1, a.Ino, 0, []byte("the first write finds out"))
-	start := time.Now()
-	for range 10 {
-		if l := write(t, c, 1, a.Ino, 0, []byte("the others know")); slices.Contains(l.Nodes, 3) || len(l.Nodes) != 2 {
-			t.Fatalf("replicas on %v", l.Nodes)
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 3)
+		a := create(t, c, "f")
+		c.Stall(3, true)
+		write(t, c, 1, a.Ino, 0, []byte("the first write finds out"))
+		start := time.Now()
+		for range 10 {
+			l := write(t, c, 1, a.Ino, 0, []byte("the others know"))
+			if slices.Contains(l.Nodes, 3) || len(l.Nodes) != 2 {
+				t.Fatalf("replicas on %v", l.Nodes)
+			}
 		}
-	}
-	if took := time.Since(start); took > 2*time.Second {
-		t.Fatalf("ten writes beside a stalled node took %v", took)
-	}
-	c.Stall(3, false)
-	wait(t, "the node gets blocks again", func() bool {
-		return len(write(t, c, 1, a.Ino, 0, []byte("x")).Nodes) == 3
+		if took := time.Since(start); took > 2*time.Second {
+			t.Fatalf("ten writes beside a stalled node took %v", took)
+		}
+		c.Stall(3, false)
+		wait(t, "the node gets blocks again", func() bool {
+			return len(write(t, c, 1, a.Ino, 0, []byte("x")).Nodes) == 3
+		})
 	})
 }
 

@@ -452,7 +452,7 @@ func atEveryStep(t *testing.T, prepare func(tree), change func(tree) error) {
 	for step, more := 0, true; more; step++ {
 		synctest.Test(t, func(t *testing.T) {
 			k := &crash{arrives: step%2 == 0, happened: make(chan struct{})}
-			c := datatest.New(t, 3, datatest.Groups(groups), datatest.Through(k.between))
+			c := datatest.New(t, 3, datatest.Groups(groups), datatest.LongLeases(), datatest.Through(k.between))
 			x, other := treeOf(t, c, 2), treeOf(t, c, 3)
 			prepare(x)
 			time.Sleep(10 * time.Second)

@@ -218,7 +218,7 @@ func (h *history) compare() {
 
 // Seeds take turns: several groups, the same with lost calls and changing leaders, and one group.
 func TestRandomHistoriesWithSnapshotsEqualAModel(t *testing.T) {
-	for seed := range rounds(1) {
+	for seed := range rounds(3) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runHistory(t, seed) })
 		})

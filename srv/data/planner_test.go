@@ -22,7 +22,9 @@ import (
 // planned runs a test in a bubble, with a planner to which 3 calls a second and 50 inodes are much. Meta tells of three nodes.
 func planned(t *testing.T, test func(x tree), opts ...datatest.Option) {
 	synctest.Test(t, func(t *testing.T) {
-		opts := append([]datatest.Option{datatest.Groups(groups), datatest.Planner(data.PlannerConfig{Busy: 3, Large: 50})}, opts...)
+		opts := append([]datatest.Option{
+			datatest.Groups(groups), datatest.LongLeases(), datatest.Planner(data.PlannerConfig{Busy: 3, Large: 50}),
+		}, opts...)
 		test(treeOf(t, datatest.New(t, 3, opts...), 2))
 	})
 }

@@ -64,10 +64,7 @@ func TestQuotasStayExactWhileLeadersChangeAndSlotsMove(t *testing.T) {
 }
 
 func TestQuotasSurviveACrashAtEveryStep(t *testing.T) {
-	changes := []string{"quota"}
-	if rounds(1) > 1 {
-		changes = append(changes, "move", "rename 2 1/new", "link 2/f 1/new", "exchange 1/g 2", "unlink 1/g")
-	}
+	changes := []string{"quota", "move", "rename 2 1/new", "link 2/f 1/new", "exchange 1/g 2", "unlink 1/g"}
 	for _, change := range changes {
 		t.Run(change, func(t *testing.T) {
 			atEveryStep(t, func(x tree) {
