@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -54,10 +53,7 @@ func (s spread) settledAt(want string) {
 
 // The steps are the moments before and after two prepares, the decision, two finishes and the outcome's deletion.
 func TestATransactionSurvivesACrashAtEachStep(t *testing.T) {
-	crashes := [][]int{{0, 1, 2}}
-	if os.Getenv("DC_LONG") != "" {
-		crashes = append(crashes, []int{0}, []int{1}, []int{2})
-	}
+	crashes := [][]int{{0, 1, 2}, {0}, {1}, {2}}
 	for step := range int32(12) {
 		for _, victims := range crashes {
 			for _, retries := range []bool{true, false} {

@@ -216,9 +216,6 @@ func TestScoresDoNotDependOnWhereRowsLie(t *testing.T) {
 }
 
 func TestSearchOfTheLargestValuesAndKeys(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("set DC_LONG=1")
-	}
 	inWorld(t, 1, func(s spread) {
 		var value strings.Builder
 		for i := 0; value.Len() < dc.MaxValueBytes-20; i++ { // its postings need several commands
