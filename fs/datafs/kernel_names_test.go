@@ -44,10 +44,7 @@ func TestCachedAbsentNamesAndListingsGoWithEachChange(t *testing.T) {
 	used := 0
 	for _, observer := range []string{"mount", "task"} {
 		for changer := range mounts {
-			for i, change := range changes {
-				if os.Getenv("DC_LONG") == "" && i%3 != 0 { // create and rename
-					continue
-				}
+			for _, change := range changes {
 				here, there := fmt.Sprint(mounts[observer], "/", used), fmt.Sprint(mounts[changer], "/", used)
 				used++
 				t.Run(change.name+" by "+changer+" seen by "+observer, func(t *testing.T) {

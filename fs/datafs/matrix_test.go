@@ -23,17 +23,13 @@ import (
 func TestMatrix(t *testing.T) {
 	t.Parallel() // it waits for directories that are shut
 	a, b := two(t, datatest.LongLeases())
-	matrix(t, a, b, changes, observers, sized(3, 1))
+	matrix(t, a, b, changes, observers)
 }
 
-// matrix runs the cells on every nth diagonal.
-func matrix(t *testing.T, a, b string, changes []change, observers []observer, nth int) {
+func matrix(t *testing.T, a, b string, changes []change, observers []observer) {
 	plain := t.TempDir()
-	for i, c := range changes {
-		for j, o := range observers {
-			if (i+j)%nth != 0 {
-				continue
-			}
+	for _, c := range changes {
+		for _, o := range observers {
 			name := c.name + " seen by " + o.name
 			t.Run(name, func(t *testing.T) {
 				if c.root && os.Geteuid() != 0 {

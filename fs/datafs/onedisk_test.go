@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/internal/need"
 )
 
 func put(t *testing.T, fd int, s string) {
@@ -171,6 +173,7 @@ var whiteoutTests = []syscallTest{
 		wantWhiteout(t, b+"/w")
 	}},
 	{"the upper directory of an overlay", true, func(t *testing.T, a, b string) {
+		need.Program(t, "unshare")
 		if exec.Command("unshare", "-m", "grep", "-qw", "overlay", "/proc/filesystems").Run() != nil {
 			t.Skip("no overlayfs here")
 		}

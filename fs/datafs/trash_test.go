@@ -53,7 +53,7 @@ func TestTrash(t *testing.T) {
 	for _, kind := range []struct {
 		name, writeback string
 		groups          int
-	}{{"three groups", "off", 3}, {"write-back", "on", 0}, {"one group", "off", 0}, {"both", "on", 3}}[:sized(2, 4)] {
+	}{{"three groups", "off", 3}, {"write-back", "on", 0}, {"one group", "off", 0}, {"both", "on", 3}} {
 		t.Run(kind.name, func(t *testing.T) {
 			t.Parallel()
 			a, b := twoMounts(t, datatest.Groups(kind.groups))
@@ -92,10 +92,8 @@ func TestTrashIsEmptiedByAge(t *testing.T) {
 	wantContent(t, a+"/kept/.dc/trash/d/e/f", "content")
 }
 
-func TestLongTrashAboveInASilentGroup(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("waits for a deadline; set DC_LONG=1")
-	}
+func TestTrashAboveInASilentGroup(t *testing.T) {
+	t.Parallel() // it waits for a deadline
 	c := datatest.New(t, 2, datatest.Groups(3))
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	var dirs []*os.File // outside the root's group
@@ -121,10 +119,7 @@ func TestLongTrashAboveInASilentGroup(t *testing.T) {
 	wantContent(t, kept.Name()+"/f", "content")
 }
 
-func TestLongTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("fills a store; set DC_LONG=1")
-	}
+func TestTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
 	a := mount(t, datatest.New(t, 1, datatest.StoreBytes(64*dc.MiB), datatest.Care(-1)), 1)
 	check(t, ctl(a, "trash 7d"))
 	large := pattern(40 * dc.MiB)

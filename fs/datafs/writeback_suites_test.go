@@ -42,9 +42,6 @@ func TestWithWriteBack(t *testing.T) {
 		other := func(tt syscallTest) bool { return !strings.Contains(tt.name, " page") }
 		inWriteBackTrees(t, slices.DeleteFunc(slices.Clone(orderTests), other))
 	})
-	if os.Getenv("DC_LONG") == "" {
-		return
-	}
 	t.Run("posix", TestPosix)
 	t.Run("histories", TestRandomHistoriesOfTwoMounts)
 	t.Run("syscalls", TestSyscalls)
@@ -73,7 +70,7 @@ func TestWriteBackMatrixWithWarmCaches(t *testing.T) {
 			c.make(t, dir)
 		}
 	}
-	matrix(t, a, b, deferred, observers, sized(len(observers), 1))
+	matrix(t, a, b, deferred, observers)
 }
 
 // The observer's very first call comes after the change, and the whole directory may exist only in memory.
@@ -94,5 +91,5 @@ func TestWriteBackMatrixOfFirstLooks(t *testing.T) {
 			}
 		}})
 	}
-	matrix(t, a, b, changes, late, sized(5, 1))
+	matrix(t, a, b, changes, late)
 }
