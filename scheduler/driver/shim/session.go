@@ -152,6 +152,11 @@ func (s *shim) openTerminal(r *Session) (master, slave int, err error) {
 
 // hangUp ends all processes in the command's session. SIGHUP comes first, on which gdb removes its breakpoints.
 func (c child) hangUp() {
+	// A runtime writes the pid file after it has started the command. Without the pid, the command's session is missed.
+	starting := func() bool { return c.pidFile != "" && len(c.leaders()) == 1 && unix.Kill(c.pid, 0) == nil }
+	for end := Now() + HangUpGrace; starting() && Now() < end; {
+		time.Sleep(newsPause)
+	}
 	leaders := c.leaders()
 	members := func() []int {
 		return slices.DeleteFunc(Descendants(os.Getpid()), func(pid int) bool {
