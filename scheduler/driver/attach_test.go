@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"missingos/internal/need"
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
@@ -47,11 +48,7 @@ func buildTicker(t *testing.T, debugger string) string {
 	if debugger == "dlv" {
 		source, text, build = "ticker.go", tickerInGo, []string{"go", "build"}
 	}
-	for _, program := range []string{debugger, build[0]} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip(err)
-		}
-	}
+	need.Program(t, debugger, build[0])
 	cmd := exec.Command(build[0], append(build[1:], "-o", "ticker", source)...)
 	cmd.Dir = t.TempDir()
 	if err := os.WriteFile(cmd.Dir+"/"+source, []byte(text), 0o644); err != nil {
@@ -106,17 +103,9 @@ func debugger(command ...string) *session.Start {
 	return start
 }
 
-// attachWays are all ways in the long tests, since gdb takes a second to start.
-func attachWays(short string) string {
-	if os.Getenv("DC_LONG") != "" {
-		return everyWay
-	}
-	return short
-}
-
 func TestGdbControlsAScriptsChildAndDetachesOnHangUp(t *testing.T) {
 	program := buildTicker(t, "gdb")
-	ways(t, attachWays(inImage), func(r *rig) {
+	ways(t, everyWay, func(r *rig) {
 		p := r.ticker(r.script("", tickerScript), program)
 		u := r.session(p, debugger())
 		u.types("bt\r", "in main () at ticker.c")
@@ -139,7 +128,7 @@ func TestGdbControlsAScriptsChildAndDetachesOnHangUp(t *testing.T) {
 
 func TestAFrozenTaskDoesNotRunUnderGdb(t *testing.T) {
 	program := buildTicker(t, "gdb")
-	ways(t, attachWays(boxed), func(r *rig) {
+	ways(t, everyWay, func(r *rig) {
 		p := r.ticker(r.script("", tickerScript), program)
 		p.Freeze(true)
 		r.standsStill(p)
@@ -218,7 +207,7 @@ func TestADebuggerHasTheTasksRightsAndItsOwnMemory(t *testing.T) {
 func TestDelveAttaches(t *testing.T) {
 	program := buildTicker(t, "dlv")
 	dlv, _ := exec.LookPath("dlv")
-	ways(t, attachWays(boxed), func(r *rig) {
+	ways(t, everyWay, func(r *rig) {
 		p := r.ticker(r.script("", tickerScript), program, dlv)
 		p.Freeze(true)
 		u := r.session(p, &session.Start{Debug: true, Command: []string{"./dlv"}})

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"missingos/internal/need"
 )
 
 func TestATaskSeesItsOwnCgroupsAndCannotChangeThem(t *testing.T) {
@@ -41,7 +43,7 @@ func TestRuntimesFindTheMemoryLimit(t *testing.T) {
 		t.Run(program, func(t *testing.T) {
 			ways(t, "plain sandbox", func(r *rig) {
 				if path, err := exec.LookPath(program); err != nil || !strings.HasPrefix(path, "/usr/") {
-					r.Skip("it is not installed in /usr")
+					need.Missing(r, program+" in /usr")
 				}
 				r.needsLimits()
 				p := r.run("memory=1G", program+" "+c.arguments)

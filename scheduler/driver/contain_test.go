@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/internal/need"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -112,9 +112,7 @@ func TestAContainedTaskReadsOnlyPublicFilesOfTheHost(t *testing.T) {
 }
 
 func TestAContainedTaskReachesOnlyItsOwnSockets(t *testing.T) {
-	if _, err := exec.LookPath("/usr/bin/perl"); err != nil {
-		t.Skip(err)
-	}
+	need.Program(t, "/usr/bin/perl")
 	ways(t, boxed, func(r *rig) {
 		dir := r.hostDir()
 		for name, mode := range map[string]fs.FileMode{dir + "/private": 0o600, dir + "/public": 0o666, "@" + dir: 0} {

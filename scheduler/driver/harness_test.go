@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"missingos/internal/need"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
@@ -59,6 +60,9 @@ func ways(t *testing.T, ways string, test func(*rig)) {
 				}
 				r.Close()
 			})
+			if way == inImage && r.runtime == nil && os.Geteuid() == 0 {
+				need.Program(t, "runc")
+			}
 			if way == plain && r.group.V2 == "" || way == boxed && !r.sandbox || way == inImage && r.runtime == nil {
 				t.Skip("this machine, or this user, cannot")
 			}

@@ -3,7 +3,6 @@ package driver
 import (
 	"context"
 	"errors"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -104,16 +103,20 @@ func TestATerminalHasJobControlAndASize(t *testing.T) {
 }
 
 func TestAHangUpEndsBackgroundJobs(t *testing.T) {
-	ways(t, everyWay, func(r *rig) {
-		p, script := r.up("", idleScript), "set -m; sleep 1000 & echo ready; wait"
-		if os.Getenv("DC_LONG") != "" {
-			script = "trap '' HUP; " + script
-		}
-		u := r.session(p, onTerminal("bash", "-c", script))
-		u.types("", "ready")
-		u.hangUp()
-		r.until("only the task left", func() bool { return len(p.pids()) == 1 })
-	})
+	for way := range strings.FieldsSeq(everyWay) {
+		t.Run(way, func(t *testing.T) {
+			t.Parallel() // a job that ignores SIGHUP lives for shim.HangUpGrace
+			ways(t, way, func(r *rig) {
+				p := r.up("", idleScript)
+				for _, trap := range []string{"", "trap '' HUP; "} {
+					u := r.session(p, onTerminal("bash", "-c", trap+"set -m; sleep 1000 & echo ready; wait"))
+					u.types("", "ready")
+					u.hangUp()
+					r.until("only the task left", func() bool { return len(p.pids()) == 1 })
+				}
+			})
+		})
+	}
 }
 
 func TestSessionsEndClearly(t *testing.T) {

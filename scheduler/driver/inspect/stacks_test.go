@@ -14,18 +14,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
-)
 
-func need(t testing.TB, program string) {
-	t.Helper()
-	if _, err := exec.LookPath(program); err != nil {
-		t.Skip(err)
-	}
-}
+	"missingos/internal/need"
+)
 
 func run(t testing.TB, command ...string) string {
 	t.Helper()
-	need(t, command[0])
+	need.Program(t, command[0])
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %v\n%s", command, err, out)
@@ -42,7 +37,7 @@ func buildC(t testing.TB, flags string) string {
 // start runs a program whose input stays open until the test ends.
 func start(t testing.TB, command ...string) Target {
 	t.Helper()
-	need(t, command[0])
+	need.Program(t, command[0])
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); os.Geteuid() != 0 && string(scope) > "0\n" {
 		t.Skip("Yama lets only root trace")
 	}
@@ -139,11 +134,7 @@ func TestLookingInterruptsNoSystemCall(t *testing.T) {
 }
 
 func TestGoroutinesOfAStrippedProgram(t *testing.T) {
-	modes := []string{"exe"}
-	if os.Getenv("DC_LONG") != "" {
-		modes = append(modes, "pie") // compiles the runtime again
-	}
-	for _, mode := range modes {
+	for _, mode := range []string{"exe", "pie"} {
 		program := filepath.Join(t.TempDir(), "parked")
 		run(t, "go", "build", "-buildmode="+mode, "-ldflags=-s -w", "-o", program, "./testdata/parked")
 		awaitStacks(t, start(t, program),
@@ -182,9 +173,6 @@ func TestDamagedCallFramesLeaveTheNames(t *testing.T) {
 }
 
 func TestATableThatExhaustsMemoryEndsOnlyTheHelper(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("uses 1 GiB of memory: needs DC_LONG=1")
-	}
 	program := filepath.Join(t.TempDir(), "states")
 	run(t, "gcc", "-o", program, "testdata/states.c")
 	awaitStacks(t, start(t, program), `\Adc-inspect failed .*memory`)
@@ -223,14 +211,12 @@ func awaitRuntime(t *testing.T, target Target, patterns ...string) {
 }
 
 func TestPython(t *testing.T) {
-	need(t, "py-spy")
+	need.Program(t, "py-spy")
 	awaitRuntime(t, start(t, "python3", "-c", "def ask():\n input()\nask()"), `^1 python \[\] ask:2 <module>:3 `)
 }
 
 func TestJava(t *testing.T) {
-	if need(t, "jstack"); os.Getenv("DC_LONG") == "" {
-		t.Skip("needs DC_LONG=1")
-	}
+	need.Program(t, "jstack")
 	awaitRuntime(t, start(t, "java", "testdata/Nap.java"), `^1 java \[TIMED_WAITING.* Nap.nap:2 Nap.main:3 `)
 }
 
