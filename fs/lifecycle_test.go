@@ -17,6 +17,7 @@ import (
 
 	"missingos/fs"
 	"missingos/fs/synth"
+	"missingos/internal/need"
 	"missingos/srv/dc"
 )
 
@@ -180,6 +181,7 @@ func TestUnmountWhileSomebodyIsInside(t *testing.T) {
 }
 
 func TestUnmountFromOutsideEndsTheServer(t *testing.T) {
+	need.Program(t, "umount")
 	dir, m := mount(t, newMemory("t"))
 	if out, err := exec.Command("umount", dir).CombinedOutput(); err != nil {
 		t.Skipf("%s %v", out, err)
@@ -195,9 +197,7 @@ func TestOrdinaryUsersMountThroughFusermount(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("takes root to become another user")
 	}
-	if _, err := exec.LookPath("fusermount3"); err != nil {
-		t.Skip(err)
-	}
+	need.Program(t, "fusermount3")
 	// The test's own directory is closed to others.
 	home, err := os.MkdirTemp("/tmp", "dc-user-")
 	if err != nil {
@@ -214,7 +214,7 @@ func TestOrdinaryUsersMountThroughFusermount(t *testing.T) {
 	}
 	nobody, err := user.Lookup("nobody") // fusermount3 wants a user with a name
 	if err != nil {
-		t.Skip(err)
+		need.Missing(t, "the user nobody")
 	}
 	uid, _ := strconv.Atoi(nobody.Uid)
 	if err := os.Chown(home, uid, -1); err != nil {

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"missingos/internal/need"
 	"missingos/srv/topic/topictest"
 )
 
@@ -46,9 +46,7 @@ int main() {
 	ms := members(t, 2)
 	for _, w := range writers {
 		t.Run(w.name, func(t *testing.T) {
-			if _, err := exec.LookPath(w.tool); err != nil {
-				t.Skip(err)
-			}
+			need.Program(t, w.tool)
 			ms[0].expect(t, fmt.Sprintf("unset PYTHONUNBUFFERED; mkdir %s; { %s; } >> %[1]s/log", w.name, w.script), "")
 			ms[1].expect(t, fmt.Sprintf(`seq -f 'order %%g paid' 0 %d | cmp - %s/log`, lines-1, w.name), "")
 		})

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"missingos/internal/need"
 )
 
 // goSources returns Go's sources below a directory in pieces of 20 lines. It leaves out the pieces with characters
@@ -85,7 +87,7 @@ func randomQuery(r *rand.Rand, texts []string) string {
 func TestMatchesAndScoresAreThoseOfFTS5(t *testing.T) {
 	const probe = `import sqlite3; sqlite3.connect(":memory:").execute("create virtual table t using fts5(a)")`
 	if err := exec.Command("python3", "-c", probe).Run(); err != nil {
-		t.Skipf("needs python3 with SQLite's FTS5: %v", err)
+		need.Missing(t, "python3 with SQLite's FTS5")
 	}
 	dir, documents, random := "net", 1000, 100
 	if long {
