@@ -143,7 +143,7 @@ func TestDamageOfAStoppedShardIsNeverServed(t *testing.T) {
 	mustClose(t, s)
 	dice := rand.New(rand.NewPCG(1, 2))
 	walk(t, killed, func(rel string, _ os.FileInfo, content []byte) {
-		used := len(bytes.TrimRight(content, "\x00"))
+		used := len(trimZeros(content))
 		for range min(used, 3) {
 			dir, bit := t.TempDir(), dice.IntN(8*used)
 			copyTree(t, killed, dir)

@@ -170,10 +170,18 @@ func copyTree(t testing.TB, from, to string) {
 
 // writeSparse leaves the zeros at the end as a hole: the logs of memtables are mostly that.
 func writeSparse(name string, content []byte) error {
-	if err := os.WriteFile(name, bytes.TrimRight(content, "\x00"), 0o600); err != nil {
+	if err := os.WriteFile(name, trimZeros(content), 0o600); err != nil {
 		return err
 	}
 	return os.Truncate(name, int64(len(content)))
+}
+
+// trimZeros drops whole pages first, since bytes.TrimRight reads one byte at a time: slow under the race detector.
+func trimZeros(b []byte) []byte {
+	for page := make([]byte, 4096); bytes.HasSuffix(b, page); {
+		b = b[:len(b)-len(page)]
+	}
+	return bytes.TrimRight(b, "\x00")
 }
 
 func walk(t testing.TB, dir string, fn func(rel string, fi os.FileInfo, content []byte)) {

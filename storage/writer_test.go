@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -47,7 +46,7 @@ func TestTheValueLogStaysEmpty(t *testing.T) {
 		}
 		logs++
 		const headerBytes = 20
-		if n := len(bytes.TrimRight(content, "\x00")); n > headerBytes {
+		if n := len(trimZeros(content)); n > headerBytes {
 			t.Errorf("%s holds %d bytes", rel, n)
 		}
 	})
