@@ -243,7 +243,8 @@ func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 		t.Skip("runs real daemons, and only root can act as other users")
 	}
 	t.Parallel()
-	tree := userTree{mount: up(t, 20*time.Second).mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
+	c := up(t, 20*time.Second)
+	tree := userTree{mount: c.mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
 	t.Cleanup(func() {
 		if out, err := tree.shell(0, removeOwned); err != nil {
 			t.Errorf("removing what the test made: %v\n%s", err, out)

@@ -25,12 +25,12 @@ import (
 
 const (
 	nodes           = 3
-	defaultClusters = 8 // that run at once
+	defaultClusters = 6 // that run at once
 	dirPrefix       = "dc-script-"
 )
 
 var (
-	// runDir has the programs and the clusters. The path of t.TempDir is too long for a socket, and closed to other users.
+	// runDir has the programs and the clusters. t.TempDir is too long for a socket, and closed to other users.
 	runDir = filepath.Join(os.TempDir(), dirPrefix+strconv.Itoa(os.Getpid()))
 	serial atomic.Int64
 	slots  semaphore

@@ -4,14 +4,14 @@
 //
 // # Scripts
 //
-// Every script has its own daemons, so it may kill nodes, change any setting and read .dc/errors, and need not clean up.
+// Every script has its own daemons, so it may kill nodes, change any setting and rely on .dc/errors.
 //
 //   - testdata/trees: three nodes, no faults. Only these run with -short.
 //   - testdata/faults: three nodes that are killed, paused, damaged or drained.
 //   - testdata/clusters: no nodes. The sessions start what they need, in directories whose names begin with $DC_DIR.
 //   - testdata/lib: shell functions that several scripts read (`. s3.sh`), and the source of small programs.
 //
-// A script is a testscript file. Besides testscript's commands, it has these:
+// A script must stop the daemons that it starts itself. Besides the commands of testscript, it has these:
 //
 //	need PROGRAM...  skips the script if a program is missing, or fails it in CI; dc-s3 and the lockers are built
 //	fast             uses programs whose timeouts are half as long (binaries.Fast)
@@ -44,12 +44,16 @@
 // `~ `, or `...` for any lines. `[n]` is its exit status if that is not 0.
 //
 // DC1, DC2 and DC3 are the mounts, $T is a name that no other session uses, and dcctl finds the cluster by itself.
-// `eventually COMMAND` repeats a command until it succeeds, for up to $PATIENCE seconds (60), `xattr NAME FILE` prints an
-// attribute, and `worker NAME` joins a worker.
+// These functions are defined:
+//
+//	eventually COMMAND    repeats a command until it succeeds, for up to $PATIENCE seconds (180)
+//	sleep_scaled SECONDS  waits for a timeout of the daemons, half as long in a fast script
+//	xattr NAME FILE       prints an attribute
+//	worker NAME           joins a worker
 //
 // # Running
 //
-// Eight tests have a cluster at once, or DC_SCRIPT_CLUSTERS; the others wait, and go test counts that wait in their
+// Six tests have a cluster at once, or DC_SCRIPT_CLUSTERS; the others wait, and go test counts that wait in their
 // times. DC_LONG=1 runs every script with the real timeouts, and adds the S3 clients. The test of the web
 // page needs Chromium and the build tag long. To run one script:
 //

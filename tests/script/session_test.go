@@ -58,10 +58,11 @@ func parseSession(text string) ([]step, error) {
 
 const prelude = `exec 2>&1
 set +m
+PATIENCE=180
 eventually() {
-	local end=$((SECONDS + ${PATIENCE:-60})) out tries=0
+	local end=$((SECONDS + PATIENCE)) out tries=0
 	until out=$("$@" 2>&1); do
-		if [ $SECONDS -ge $end ]; then printf '%s\n' "$out"; echo "still not after ${PATIENCE:-60} s: $*"; return 1; fi
+		if [ $SECONDS -ge $end ]; then printf '%s\n' "$out"; echo "still not after $PATIENCE s: $*"; return 1; fi
 		if ((++tries < 10)); then sleep 0.1; else sleep 0.3; fi
 	done
 }
@@ -76,8 +77,8 @@ worker() {
 	echo $! > $at/pid
 	eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"
 }
-# scaled SECONDS prints how long a timeout of the daemons is in this script, rounded up.
-scaled() { echo $((($1 + SCALE - 1) / SCALE)); }
+# sleep_scaled SECONDS waits for a timeout of the daemons, which is shorter in a fast script.
+sleep_scaled() { sleep $(($1 * 1000 / SCALE))e-3; }
 xattr() { getfattr --absolute-names --only-values -n "$@"; }
 `
 

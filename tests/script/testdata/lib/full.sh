@@ -1,6 +1,6 @@
 # Functions for the scripts clusters/full-*.
 C=$DC_DIR-$T; M1=$C/dc; M2=$C/n2/dc; M3=$C/n3/dc; ALL='meta lock jobs data/0 kv/0 topic/0'
-export DC_DIR=$C DC_MOUNT=$M1 PATIENCE=90
+export DC_DIR=$C DC_MOUNT=$M1
 up() {
 	trap down EXIT
 	node up --nodes $1 --mount $M1; node down
@@ -56,7 +56,7 @@ steady() {
 }
 alive() { for p in $pids; do [ -d /proc/$p ] && echo $p; done | wc -l; }
 # outlive_lease returns when tasks whose leases were not renewed have been killed.
-outlive_lease() { sleep 11; }
+outlive_lease() { sleep_scaled 11; }
 works() {
 	local job=j$RANDOM$RANDOM
 	flock $1/lock/l true && echo 1 > $1/kv/t/k && echo 1 >> $1/topics/t/log &&

@@ -1,5 +1,5 @@
 # Functions for the scripts clusters/recover-*.
-C=$DC_DIR-$T; M=$C/dc; M2=$C/n2/dc; export DC_DIR=$C DC_MOUNT=$M PATIENCE=90
+C=$DC_DIR-$T; M=$C/dc; M2=$C/n2/dc; export DC_DIR=$C DC_MOUNT=$M
 up() { trap 'dcctl --dir $C local down > /dev/null 2>&1' EXIT; dcctl local up --nodes $1 --mount $M > up 2>&1 || cat up; }
 nodes_of() { dcctl status --json | jq -r --arg g $1 '.groups[] | select(.name == $g and .change == "" and .leader != "0") | [.replicas[].node] | sort | join(" ")'; }
 on() { local g=$1; shift; [ "$(nodes_of $g)" = "$*" ]; }
