@@ -258,6 +258,9 @@ func (s *Shard) load(ctx context.Context, db *badger.DB, files *segment.Store, s
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+		if err := s.cfg.MakeRoom(); err != nil { // the stream has fitted on the disk, but its tables may not
+			return err
+		}
 		rows, done, err := sr.next()
 		if err != nil {
 			return err

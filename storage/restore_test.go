@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"missingos/srv/dc"
@@ -357,5 +358,35 @@ func tear(t *testing.T, path string, synced int64, dice *rand.Rand) {
 	}
 	if err := os.WriteFile(path, append(b[:synced:synced], tail...), 0o600); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestARestoreStopsLoadingWhenTheDiskIsFull(t *testing.T) {
+	dice := rand.New(rand.NewPCG(1, 1))
+	from := applied(t, noisy(50, dice), dice)
+	stream := snapshotOf(t, from)
+	full, frames := false, 0
+	cfg := testConfig(t)
+	cfg.MakeRoom = func() error {
+		if full {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	cfg.hooks.step = func(step string) error {
+		if step == "rows written" {
+			frames++
+			full = frames == 1
+		}
+		return nil
+	}
+	to := mustOpen(t, t.TempDir(), cfg)
+	defer mustClose(t, to)
+	if err := to.Restore(t.Context(), 0, sending(stream)); err == nil || frames != 1 || to.Applied() != 0 {
+		t.Fatalf("got %v after %d frames, at entry %d; want an error after the first frame", err, frames, to.Applied())
+	}
+	full = false
+	if err := to.Restore(t.Context(), 0, sending(stream)); err != nil || mustHash(t, to) != mustHash(t, from) {
+		t.Errorf("with space again, got %v or another state", err)
 	}
 }
