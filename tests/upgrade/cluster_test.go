@@ -1,5 +1,3 @@
-//go:build long
-
 package upgrade
 
 import (
@@ -13,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -36,6 +35,7 @@ type cluster struct {
 
 type machine struct {
 	name, home, address string
+	env                 []string  // for the daemon
 	daemon              *exec.Cmd // nil while it is stopped
 	exited              chan struct{}
 }
@@ -45,7 +45,9 @@ func (m *machine) mount() string { return m.home + "/dc" }
 func (m *machine) log() string   { return m.home + "/log" }
 
 func (m *machine) command(ctx context.Context) *exec.Cmd {
-	return exec.CommandContext(ctx, m.home+"/dcd", "run", "--dir", m.dir(), "--reserve", "1M")
+	cmd := exec.CommandContext(ctx, m.home+"/dcd", "run", "--dir", m.dir(), "--reserve", "1M")
+	cmd.Env = append(os.Environ(), m.env...)
+	return cmd
 }
 
 // newCluster starts a cluster of the last release.
@@ -73,16 +75,22 @@ func (c *cluster) addTwo() {
 	}
 }
 
-// withoutNodes builds the binaries of both versions.
+// withoutNodes makes the test a parallel one, and gives it the binaries of both versions.
 func withoutNodes(t *testing.T) *cluster {
-	release := releaseBinaries(t)
+	if testing.Short() {
+		t.Skip("builds the release and runs real daemons")
+	}
+	t.Parallel()
+	needRelease(t)
+	must(t, buildOnce())
 	root, err := os.MkdirTemp("", "dc-upgrade-") // the name of t.TempDir can be too long for a socket
 	must(t, err)
 	c := &cluster{t: t, root: root}
 	t.Cleanup(c.close)
 	must(t, os.Chmod(root, 0o755))
-	run(t, "", "cp", "-r", release, filepath.Join(root, oldVersion))
-	build(t, "../..", filepath.Join(root, newVersion), newVersion)
+	for _, version := range []string{oldVersion, newVersion} {
+		must(t, os.Symlink(filepath.Join(programs, version), filepath.Join(root, version)))
+	}
 	return c
 }
 
@@ -108,47 +116,11 @@ func (c *cluster) startNew(m *machine) {
 	c.awaitHealth()
 }
 
-// releaseBinaries builds the last release, unless an earlier run has.
-func releaseBinaries(t *testing.T) string {
-	if dir := os.Getenv("DC_RELEASE_BIN"); dir != "" {
-		return dir
-	}
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		cache = t.TempDir()
-	}
-	dir := filepath.Join(cache, "missingos", "release-"+releaseCommit)
-	if _, err := os.Stat(dir); err == nil {
-		return dir
-	}
-	if _, err := os.Stat("../../.git"); err != nil {
-		t.Skip("the release is built from git history, and this is no clone: set DC_RELEASE_BIN")
-	}
-	if exec.Command("git", "cat-file", "-e", releaseCommit).Run() != nil &&
-		run(t, "", "git", "rev-parse", "--is-shallow-repository") == "true\n" {
-		t.Skipf("this clone is shallow and lacks the release, commit %s: run `git fetch --unshallow`", releaseCommit)
-	}
-	must(t, os.MkdirAll(filepath.Dir(dir), 0o755))
-	work, err := os.MkdirTemp(filepath.Dir(dir), "build-")
-	must(t, err)
-	defer os.RemoveAll(work)
-	run(t, "../..", "git", "archive", "-o", work+"/source.tar", releaseCommit)
-	run(t, work, "tar", "-xf", "source.tar")
-	build(t, work, work+"/bin", oldVersion)
-	if err := os.Rename(work+"/bin", dir); !os.IsExist(err) { // another run may have been faster
-		must(t, err)
-	}
-	return dir
-}
+var addresses atomic.Int32
 
-func build(t *testing.T, source, out, version string) {
-	run(t, source, "go", "build", "-buildvcs=false", "-ldflags", "-s -w -X missingos/srv/node.Version="+version,
-		"-o", out+"/", "./cmd/dcd", "./cmd/dcctl", "./cmd/dc-shim")
-}
-
-// freeAddress is on a loopback address that no outgoing connection uses, so its port stays free while a node is down.
+// freeAddress is on a loopback address that nothing else uses, so its port stays free while a node is down.
 func freeAddress(t *testing.T) string {
-	lis, err := net.Listen("tcp", fmt.Sprintf("127.26.%d.%d:0", os.Getpid()/250%250, os.Getpid()%250+1))
+	lis, err := net.Listen("tcp", fmt.Sprintf("127.26.%d.%d:0", os.Getpid()%250, addresses.Add(1)%250+1))
 	must(t, err)
 	defer lis.Close()
 	return lis.Addr().String()

@@ -1,5 +1,3 @@
-//go:build long
-
 package upgrade
 
 import (
@@ -39,9 +37,8 @@ func TestNodesOfBothVersionsJoinAndMove(t *testing.T) {
 	var peers []string
 	for _, m := range []*machine{third, second, first} {
 		m.address = freeAddress(t)
-		t.Setenv("DCD_LISTEN", m.address)
 		peers = append(peers, m.address)
-		t.Setenv("DCD_PEER", strings.Join(peers, ","))
+		m.env = []string{"DCD_LISTEN=" + m.address, "DCD_PEER=" + strings.Join(peers, ",")}
 		c.start(m)
 	}
 	c.awaitHealth(newVersion, newVersion, oldVersion)
@@ -49,7 +46,7 @@ func TestNodesOfBothVersionsJoinAndMove(t *testing.T) {
 	t.Log("after finalize the release is refused, and the token is not spent")
 	c.install(newVersion, third)
 	c.stop(syscall.SIGTERM, third)
-	t.Setenv("DCD_LISTEN", third.address)
+	third.env = []string{"DCD_LISTEN=" + third.address, "DCD_PEER=" + strings.Join(peers, ",")}
 	c.start(third)
 	c.awaitHealth(newVersion, newVersion, newVersion)
 	c.output(newVersion, "upgrade", "finalize")

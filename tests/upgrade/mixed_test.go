@@ -1,5 +1,3 @@
-//go:build long
-
 package upgrade
 
 import (
@@ -47,6 +45,7 @@ rm -r {kv,lock,data}/p`
 const refused, accepted = "Operation not supported\n", "accepted\n"
 
 func TestCachesAndPipelinesInAMixedCluster(t *testing.T) {
+	t.Parallel()
 	t.Run("the release was finalized", func(t *testing.T) { checkMixed(newCluster(t), accepted) })
 	t.Run("the release was not finalized", func(t *testing.T) { checkMixed(newUnfinalizedCluster(t), refused) })
 }
