@@ -1,5 +1,3 @@
-//go:build long
-
 package chaos
 
 import (
@@ -8,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -21,6 +20,9 @@ import (
 )
 
 func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	trees := []string{"kv", "lock", "topics", "data"}
 	if s := os.Getenv("DC_CHAOS_TREES"); s != "" {
 		trees = strings.Fields(s)
@@ -30,26 +32,23 @@ func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
 	writeAmongFaults(t, c, trees, 2*time.Minute)
 }
 
+// fixedRounds is the number of faults in `make test`. It is no time, so that a slow machine meets the same faults.
+const fixedRounds = 4
+
+// writeAmongFaults takes the given time in the long form.
 func writeAmongFaults(t *testing.T, c *cluster, trees []string, length time.Duration) {
-	seed := uint64(time.Now().UnixNano())
-	if s := os.Getenv("DC_CHAOS_SEED"); s != "" {
-		var err error
-		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
+	rounds := math.MaxInt
 	if s := os.Getenv("DC_CHAOS_TIME"); s != "" {
 		var err error
-		if length, err = time.ParseDuration(s); err != nil {
-			t.Fatal(err)
-		}
+		length, err = time.ParseDuration(s)
+		must(t, err)
+	} else if !long {
+		rounds, length = fixedRounds, time.Hour
 	}
-	t.Logf("DC_CHAOS_SEED=%d", seed)
-
 	stop := startWriters(t, c, trees)
 	ctx, cancel := context.WithTimeout(t.Context(), length)
 	defer cancel()
-	nemesis(ctx, t, c, rand.New(rand.NewPCG(seed, 1)))
+	nemesis(ctx, t, c, rand.New(rand.NewPCG(seed, 1)), rounds)
 	c.healed(t, trees)
 	l := stop()
 	for _, tree := range trees {
@@ -129,8 +128,9 @@ func prepare(t *testing.T, c *cluster, trees []string) {
 	}
 }
 
-// nemesis breaks and mends until ctx ends. Mostly one node at a time is away, now and then two: then nothing can be written.
-func nemesis(ctx context.Context, t *testing.T, c *cluster, r *rand.Rand) {
+// nemesis breaks and repairs for some rounds, or until ctx ends. Mostly one node at a time is away, now and then two:
+// then nothing can be written.
+func nemesis(ctx context.Context, t *testing.T, c *cluster, r *rand.Rand, rounds int) {
 	begin := time.Now()
 	do := func(verb string, node int) {
 		out, err := c.dcctl("local", verb, strconv.Itoa(node))
@@ -139,8 +139,8 @@ func nemesis(ctx context.Context, t *testing.T, c *cluster, r *rand.Rand) {
 			t.Errorf("local %s %d: %v\n%s\n%s", verb, node, err, out, c.state())
 		}
 	}
-	for ctx.Err() == nil { // every round mends what it broke, also the last
-		pause(ctx, time.Duration(1+r.IntN(5))*time.Second)
+	for ; rounds > 0 && ctx.Err() == nil; rounds-- { // every round mends what it broke, also the last
+		pause(ctx, time.Duration(1+r.IntN(5))*time.Second/2)
 		victims := r.Perm(nodes)[:1]
 		if r.IntN(5) == 0 {
 			victims = r.Perm(nodes)[:2]

@@ -1,5 +1,3 @@
-//go:build long
-
 package chaos
 
 import (
@@ -12,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/binaries"
 )
 
 const nodes = 3
@@ -23,8 +23,8 @@ type cluster struct {
 	deferred  int  // the most changes that one daemon was seen to have answered from memory
 }
 
-// newCluster builds the binaries and starts the cluster; all of it is gone after the test. DC_CHAOS_DIR names the directory of a cluster
-// of `dcctl local up` to use instead, with the binaries in PATH.
+// newCluster starts the cluster; all of it is gone after the test. DC_CHAOS_DIR names the directory of a cluster of
+// `dcctl local up` to use instead, with the binaries in PATH.
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
 	if dir := os.Getenv("DC_CHAOS_DIR"); dir != "" {
@@ -40,11 +40,7 @@ func newCluster(t *testing.T) *cluster {
 	}
 	c := &cluster{bin: filepath.Join(tmp, "bin"), dir: filepath.Join(tmp, "c")}
 	t.Cleanup(func() { c.clear(t, tmp) })
-	build := exec.Command("go", "build", "-o", c.bin+"/", "./cmd/dcd", "./cmd/dcctl")
-	build.Dir = "../.."
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
-	}
+	must(t, binaries.Install(c.bin, binaries.Real))
 	if out, err := c.dcctl("local", "up", "--nodes", strconv.Itoa(nodes), "--mount", c.mount(1)); err != nil {
 		t.Fatalf("local up: %v\n%s\n%s", err, out, c.state())
 	}

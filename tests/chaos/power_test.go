@@ -1,5 +1,3 @@
-//go:build long
-
 package chaos
 
 import (
@@ -15,26 +13,29 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/crashtest"
+	"missingos/internal/need"
 )
 
 const (
 	pageBytes = 4096
 	dbPages   = 256
-	powerCuts = 16
 )
 
 // All nodes have their directories on one ext4 in a file, which is shut down under them without its journal or its page cache being written.
 func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
+	cuts := 4 // one for each habit, and one for all together
+	if long {
+		cuts = 16
+	}
 	if inOwnMounts(t) {
 		c, d := newClusterOnDisk(t)
-		writeAmongPowerCuts(t, c, d, powerCuts)
+		writeAmongPowerCuts(t, c, d, cuts)
 	}
 }
 
@@ -80,7 +81,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 		for deadline := time.Now().Add(time.Minute); done.Load() < 30 && time.Now().Before(deadline); {
 			time.Sleep(10 * time.Millisecond)
 		}
-		time.Sleep(rand.N(1500 * time.Millisecond))
+		time.Sleep(time.Duration(random.IntN(1500)) * time.Millisecond)
 		c.countDeferred(t)
 		c.cutPower(t, d, func() { off.Store(true); writing.Wait() })
 		t.Logf("cut %d, after %d changes", cut, done.Load())
@@ -164,7 +165,7 @@ func write(path string, flags int, synced bool, fill func(*os.File) error) error
 }
 
 func (u *user) overwrite(dir string) error {
-	number, pages, synced := u.number.Add(1), rand.Perm(dbPages)[:5], rand.N(8) == 0
+	number, pages, synced := u.number.Add(1), random.Perm(dbPages)[:5], random.IntN(8) == 0
 	err := write(dir+"/db", 0, synced, func(f *os.File) (err error) {
 		for _, p := range pages {
 			_, failed := f.WriteAt(stamped(number, pageBytes), int64(p)*pageBytes)
@@ -188,7 +189,7 @@ func (u *user) replace(dir string) error {
 	if err == nil {
 		err = os.Rename(temp, dir+"/current")
 	}
-	if err == nil && (!u.writeBack || rand.N(8) == 0 && crashtest.Sync(dir) == nil) {
+	if err == nil && (!u.writeBack || random.IntN(8) == 0 && crashtest.Sync(dir) == nil) {
 		u.replaced = number
 	}
 	return err
@@ -197,7 +198,7 @@ func (u *user) replace(dir string) error {
 // beginLogs makes files and syncs them; some lie in their inodes.
 func (u *user) beginLogs(dir string) error {
 	for len(u.begun) < 40 {
-		name, head := fmt.Sprint("/log", u.number.Add(1)), 8+rand.N(20_000)
+		name, head := fmt.Sprint("/log", u.number.Add(1)), 8+random.IntN(20_000)
 		if err := write(dir+name, os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(stamped(0, head)); return err }); err != nil {
 			return err
 		}
@@ -213,7 +214,7 @@ func (u *user) log(dir string) error {
 		return io.EOF
 	}
 	name, more := u.begun[0], make([]byte, 10_000)
-	if u.begun = u.begun[1:]; rand.N(2) == 0 {
+	if u.begun = u.begun[1:]; random.IntN(2) == 0 {
 		return write(dir+name, os.O_APPEND, false, func(f *os.File) error { _, err := f.Write(more); return err })
 	}
 	return write(dir+name, 0, false, func(f *os.File) error { _, err := f.WriteAt(more, int64(u.logs[name])); return err })
@@ -252,21 +253,15 @@ func readAt(path string, off, n int) ([]byte, error) {
 
 // inOwnMounts runs the test again in a mount namespace of its own, and tells whether this is that run.
 func inOwnMounts(t *testing.T) bool {
-	const inside = "DC_CHAOS_INSIDE"
-	if os.Getenv(inside) != "" {
-		detachFUSE(t) // those of others, which could not end while they are mounted here
-		return true
+	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
+		t.Skip("it takes root and loop devices")
 	}
-	_, noLoop := os.Stat("/dev/loop-control")
-	if _, noMkfs := exec.LookPath("mkfs.ext4"); os.Geteuid() != 0 || noLoop != nil || noMkfs != nil {
-		t.Skip("it takes root, loop devices and mkfs.ext4")
+	need.Program(t, "mkfs.ext4")
+	if !inOwnProcess(t, unix.CLONE_NEWNS) {
+		return false
 	}
-	again := exec.Command(os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
-	again.Env, again.SysProcAttr = append(os.Environ(), inside+"=1"), &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
-	out, err := again.CombinedOutput()
-	t.Logf("%s", out)
-	must(t, err)
-	return false
+	detachFUSE(t) // those of others, which could not end while they are mounted here
+	return true
 }
 
 func detachFUSE(t *testing.T) {

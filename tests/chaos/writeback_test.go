@@ -1,5 +1,3 @@
-//go:build long
-
 package chaos
 
 import (
@@ -7,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -20,6 +17,9 @@ import (
 )
 
 func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	for n := 1; n <= nodes; n++ { // in a directory that all use, few changes are deferred
@@ -52,6 +52,9 @@ func TestPowerCutsWithWriteBack(t *testing.T) {
 }
 
 func TestAKilledHolderLeavesAPrefix(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	c.inOneAndThreeGroups(t, 2, func(round int) {
@@ -70,6 +73,9 @@ func TestAKilledHolderLeavesAPrefix(t *testing.T) {
 }
 
 func TestAHolderOutlastsItsLeader(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	c.inOneAndThreeGroups(t, 2, func(round int) {
@@ -89,6 +95,9 @@ func TestAHolderOutlastsItsLeader(t *testing.T) {
 
 // The program goes on after the pause. Its later changes must not take effect if earlier ones were lost.
 func TestAPausedHolderLeavesAPrefix(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	c.inOneAndThreeGroups(t, 2, func(round int) {
@@ -109,6 +118,9 @@ func TestAPausedHolderLeavesAPrefix(t *testing.T) {
 }
 
 func TestACleanShutdownLosesNoDeferredChange(t *testing.T) {
+	if !inOwnProcess(t, 0) {
+		return
+	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	c.inOneAndThreeGroups(t, 3, func(round int) {
@@ -227,7 +239,7 @@ type load struct {
 }
 
 func (c *cluster) newLoad(t *testing.T, node int) *load {
-	seed := rand.Uint64()
+	seed := random.Uint64()
 	l := &load{Workload: crashtest.New(seed, 10_000), c: c, node: node, dir: fmt.Sprint("/data/chaos/", seed)}
 	crashtest.Prepare(t, c.mount(node)+l.dir)
 	return l
@@ -246,7 +258,7 @@ func start(t *testing.T, loads ...*load) {
 		t.Cleanup(func() { _ = l.stop() })
 	}
 	for i, l := range loads {
-		if steps := 200 + rand.N(400); !l.await(t, steps) {
+		if steps := 200 + random.IntN(400); !l.await(t, steps) {
 			t.Fatalf("before any fault: %v", l.stop())
 		}
 		checks[i]()
