@@ -1,5 +1,3 @@
-//go:build long
-
 package linear
 
 import (
@@ -13,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"missingos/internal/need"
 	"missingos/srv/dcpb"
 )
 
@@ -123,6 +122,10 @@ func (l lab) awaitAddresses(want ...string) {
 }
 
 func TestAddressesBetweenMachines(t *testing.T) {
+	need.Program(t, "unshare", "hostname")
+	if !inOwnNetwork(t) {
+		return
+	}
 	l := newLab(t)
 	var stop [4]func()
 	l.says(1, "init", 0, "(host1) at 10.77.0.1:7770")

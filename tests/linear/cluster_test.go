@@ -5,6 +5,7 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/client"
@@ -94,6 +95,14 @@ func (s *seats) trouble(ctx context.Context, groups ...string) {
 	}
 }
 
+// faultyTime is long enough for trouble to hurt one group in each way, and in the long form three groups.
+func faultyTime() time.Duration {
+	if long() {
+		return time.Minute
+	}
+	return 12 * time.Second
+}
+
 // seated starts three nodes and makes a table.
 func seated(t *testing.T) *seats {
 	c := cluster.Start(t, 3)
@@ -141,8 +150,11 @@ func TestHistoriesThroughTheClient(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs a cluster for many seconds")
 	}
-	s := seated(t)
-	rows, locked := s.load().Run(t.Context(), func(ctx context.Context) { s.trouble(ctx, "kv/0", "lock") })
+	var rows, locked *History
+	synctest.Test(t, func(t *testing.T) {
+		s := seated(t)
+		rows, locked = s.load().Run(t.Context(), func(ctx context.Context) { s.trouble(ctx, "kv/0", "lock") })
+	})
 	rows.Check(t, Rows, minRowAnswers)
 	locked.Check(t, Locks, minLockAnswers)
 }

@@ -12,5 +12,8 @@
 //
 // A topic with a consumer group has a checker of its own, [QueueHistory], whose histories run in the same two ways.
 //
-// Not covered: transactions over several rows, and /dc/data.
+// Clusters without mounts run in virtual time. Each test with mounts runs in a process of its own, beside the others.
+// Two of them put daemons into network namespaces, for one-way partitions and changes of address; they need root.
+//
+// Not covered: /dc/data.
 package linear

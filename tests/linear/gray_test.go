@@ -1,5 +1,3 @@
-//go:build long
-
 package linear
 
 import (
@@ -19,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"missingos/internal/need"
 )
 
 // A processDoor publishes, takes and settles through processes, and kills some of them at work.
@@ -212,6 +212,10 @@ func (s *site) keepsTasks(except ...int) (check func()) {
 }
 
 func TestQueueAndTasksThroughGrayFailures(t *testing.T) {
+	need.Program(t, "nft")
+	if !inOwnNetwork(t) {
+		return
+	}
 	s := startSite(t)
 	s.healthyLeader("meta")
 	var killed atomic.Int64

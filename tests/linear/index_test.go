@@ -240,23 +240,25 @@ func (x indexedTable) builtN(ctx context.Context) client.KVIndexStat {
 }
 
 func TestUniqueIndexWhileNodesAreKilled(t *testing.T) {
-	if !long() {
-		t.Skip("runs a cluster for a minute; set DC_LONG=1")
+	if testing.Short() {
+		t.Skip("runs a cluster for many seconds")
 	}
-	s, ctx := seated(t), t.Context()
-	x := indexedTable{s.restless()}
-	x.pad(ctx)
-	x.must(errors.Join(x.on(0).CreateIndex(ctx, x.table, indexN), x.on(0).CreateIndex(ctx, x.table, indexTags)))
-	x.builtN(ctx)
-	work, stop := context.WithTimeout(ctx, 35*time.Second)
-	defer stop()
-	var wg sync.WaitGroup
 	var h *History
-	wg.Go(func() { x.reshapeUntil(work, ctx) })
-	wg.Go(func() { h = x.race(work, ctx) })
-	s.trouble(work, "kv/1", "kv/0", "kv/2")
-	wg.Wait()
-	s.c.WaitWhole()
-	x.compare(ctx, x.read(ctx), -99, 99)
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := seated(t), t.Context()
+		x := indexedTable{s.restless()}
+		x.pad(ctx)
+		x.must(errors.Join(x.on(0).CreateIndex(ctx, x.table, indexN), x.on(0).CreateIndex(ctx, x.table, indexTags)))
+		x.builtN(ctx)
+		work, stop := context.WithTimeout(ctx, faultyTime())
+		defer stop()
+		var wg sync.WaitGroup
+		wg.Go(func() { x.reshapeUntil(work, ctx) })
+		wg.Go(func() { h = x.race(work, ctx) })
+		s.trouble(work, "kv/1", "kv/0", "kv/2")
+		wg.Wait()
+		s.c.WaitWhole()
+		x.compare(ctx, x.read(ctx), -99, 99)
+	})
 	h.Check(t, indexedModel, 50)
 }

@@ -147,8 +147,12 @@ func (d *daemons) signal(node int, sig syscall.Signal) {
 	}
 }
 
-// checkLeasedReads pauses a holder. The long form pauses and kills every node, and moves a range.
-func (d *daemons) checkLeasedReads(t *testing.T) {
+// A holder is paused, the leader is killed and a range moves. The long form pauses and kills every node.
+func TestLeasedReadsThroughMounts(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	d := startDaemons(t)
 	l := &leasedLoad{t: t, mount: d.mount, name: "n", up: func(node int) bool { return d.up[node-1].Load() }}
 	hurt := func(afterLeader int, how func(node int)) func() {
 		return func() { how((max(1, d.leader("kv/0"))+afterLeader-1)%3 + 1) }
@@ -168,27 +172,24 @@ func (d *daemons) checkLeasedReads(t *testing.T) {
 	kv := func(verb string, args ...string) func() {
 		return func() { d.dcctl(append([]string{"kv", verb, filepath.Base(l.table(1))}, args...)...) }
 	}
-	faults := []func(){hurt(1, stop)}
-	if long() {
-		faults = append(faults, hurt(0, kill), kv("split", "m"), kv("spread"))
-		for i := range 3 {
-			faults = append(faults, kv("move", "m", fmt.Sprint("kv/", 1-i%2)), hurt(i, stop), hurt(i, kill))
-		}
+	faults := []func(){hurt(1, stop), hurt(0, kill), kv("split", "m"), kv("spread")}
+	for i := 0; long() && i < 3; i++ {
+		faults = append(faults, kv("move", "m", fmt.Sprint("kv/", 1-i%2)), hurt(i, stop), hurt(i, kill))
 	}
 	l.run(faults...)
 }
 
 // A node that is cut off goes on answering from memory, so its leases must end before the others change a row.
 func TestLeasedReadsOfNodesThatAreCutOff(t *testing.T) {
-	if !long() {
-		t.Skip("needs DC_LONG=1")
+	if !inOwnProcess(t) {
+		return
 	}
 	top := t.TempDir()
 	c := cluster.Start(t, 3, cluster.Configure(func(c *node.Config) {
 		c.NoMount, c.Mount = false, filepath.Join(top, filepath.Base(c.Dir))
 	}))
 	var faults []func()
-	for i := range 6 {
+	for i := 0; i < 2 || long() && i < 6; i++ {
 		faults = append(faults, func() {
 			c.Stall((max(1, leaderAt(c, 1, "kv/0"))+i%2-1)%3 + 1) // the leader and another node in turn
 			time.Sleep(4 * time.Second)

@@ -5,9 +5,14 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"go.uber.org/goleak"
+
+	"missingos/tests/cluster"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	cluster.AllowVirtualTime()
+	goleak.VerifyTestMain(m)
+}
 
 // op makes an operation of client c from time a to b.
 func op(c int, a, b int64, in, out any) porcupine.Operation {

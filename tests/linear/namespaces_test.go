@@ -1,5 +1,3 @@
-//go:build long
-
 package linear
 
 import (
@@ -15,7 +13,9 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"missingos/internal/need"
 	"missingos/srv/dcpb"
+	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/netns"
 )
 
@@ -41,11 +41,17 @@ func startSite(t *testing.T) *site {
 	return s
 }
 
-// newSite builds the binaries and the network.
-func newSite(t *testing.T) *site {
+// inOwnNetwork is inOwnProcess for a test that makes a site.
+func inOwnNetwork(t *testing.T) bool {
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
+	need.Program(t, "ip", "nsenter")
+	return inOwnProcess(t)
+}
+
+// newSite makes the binaries and the network.
+func newSite(t *testing.T) *site {
 	dir, err := os.MkdirTemp("", "dc-gray-")
 	if err != nil {
 		t.Fatal(err)
@@ -57,10 +63,8 @@ func newSite(t *testing.T) *site {
 			t.Error(err)
 		}
 	})
-	build := exec.Command("go", "build", "-ldflags=-w", "-o", dir+"/", "./cmd/...")
-	build.Dir = "../.."
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	if err := binaries.Install(dir, binaries.Real); err != nil {
+		t.Fatal(err)
 	}
 	return &site{t: t, dir: dir, nets: netns.Bridge(t, 3)}
 }

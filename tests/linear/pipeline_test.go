@@ -93,8 +93,8 @@ func (t *pipelinedTable) exchange(calls []*pipelinedCall) (ok bool) {
 
 // Nine clients share three descriptors, and three more use the same rows as files.
 func TestHistoriesThroughPipelinedTransactions(t *testing.T) {
-	if !long() {
-		t.Skip("set DC_LONG=1")
+	if !inOwnProcess(t) {
+		return
 	}
 	d := startDaemons(t)
 	dir := func(n int) string { return filepath.Join(d.mount(n+1), "kv", fmt.Sprint("pipelined", os.Getpid())) }
@@ -107,7 +107,7 @@ func TestHistoriesThroughPipelinedTransactions(t *testing.T) {
 		defer func() { tables[n].file.Close() }()
 	}
 	load := Load{
-		Clients: 12, Duration: 30 * time.Second, Pause: 5 * time.Millisecond, EmptyCreate: true,
+		Clients: 12, Duration: 10 * time.Second, Pause: 5 * time.Millisecond, EmptyCreate: true,
 		Locker: func(int) Locker { return nil },
 		Table: func(n int) Table {
 			switch node := n % len(d.up); {
@@ -119,6 +119,9 @@ func TestHistoriesThroughPipelinedTransactions(t *testing.T) {
 				return &tables[node]
 			}
 		},
+	}
+	if long() {
+		load.Duration = time.Minute
 	}
 	rows, _ := load.Run(t.Context(), d.trouble)
 	rows.Check(t, Rows, minRowAnswers)

@@ -149,8 +149,8 @@ func victim(leader func(group string) int) func() int {
 const faultLasts = 3 * time.Second
 
 func TestQueueThroughTheClient(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a cluster for many seconds")
+	if !inOwnProcess(t) {
+		return
 	}
 	disks := &disks{t: t, mount: t.TempDir()}
 	c := cluster.Start(t, 3, cluster.Configure(disks.configure))
@@ -202,8 +202,8 @@ func TestQueueThroughTheClient(t *testing.T) {
 }
 
 func TestQueueThroughMounts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs real daemons")
+	if !inOwnProcess(t) {
+		return
 	}
 	d := startDaemons(t)
 	at := func(node int) fileDoor {

@@ -332,29 +332,32 @@ func TestRangesMoveWhileNodesAreKilled(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs a cluster for many seconds")
 	}
-	s, ctx := seated(t), t.Context()
-	r := s.restless()
-	r.prepare(ctx)
-	load := s.load()
-	load.Locker, load.Duration = func(int) Locker { return nil }, load.Duration+4*time.Second
-	rows, _ := load.Run(ctx, func(work context.Context) {
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		wg.Go(func() { r.run(work, ctx) })
-		for pause(work, 100*time.Millisecond) && r.moves.Load() < 3 { // a group is joined only while it has all its replicas
-		}
-		s.trouble(work, "kv/1", "kv/0", "kv/2")
+	var rows *History
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := seated(t), t.Context()
+		r := s.restless()
+		r.prepare(ctx)
+		load := s.load()
+		load.Locker, load.Duration = func(int) Locker { return nil }, load.Duration+4*time.Second
+		rows, _ = load.Run(ctx, func(work context.Context) {
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			wg.Go(func() { r.run(work, ctx) })
+			for pause(work, 100*time.Millisecond) && r.moves.Load() < 3 { // a group is joined only while it has all its replicas
+			}
+			s.trouble(work, "kv/1", "kv/0", "kv/2")
+		})
+		s.c.WaitWhole()
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+		defer cancel()
+		await(t, "the last rename", func() bool {
+			if r.token.Load() > r.renames.Load() {
+				r.rename(ctx, r.on(0))
+			}
+			return r.token.Load() == r.renames.Load()
+		})
+		r.check(ctx, 1)
 	})
-	s.c.WaitWhole()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
-	defer cancel()
-	await(t, "the last rename", func() bool {
-		if r.token.Load() > r.renames.Load() {
-			r.rename(ctx, r.on(0))
-		}
-		return r.token.Load() == r.renames.Load()
-	})
-	r.check(ctx, 1)
 	rows.Check(t, Rows, minRowAnswers)
 }
 

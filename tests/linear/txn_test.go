@@ -202,22 +202,25 @@ func TestTransactionsInSimulation(t *testing.T) {
 
 // The same on three real nodes, while leaders are killed, cut off and stalled.
 func TestTransactionsWhileNodesAreKilled(t *testing.T) {
-	if !long() {
-		t.Skip("runs a cluster for a minute; set DC_LONG=1")
+	if testing.Short() {
+		t.Skip("runs a cluster for many seconds")
 	}
-	s := seated(t)
-	r := s.restless()
-	second, err := r.on(0).CreateTable(t.Context(), "second", 0o755)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := newBank(t, r.on, r.groups, s.table, second)
-	history := b.operate(t.Context(), time.Minute, func(work context.Context) {
-		s.trouble(work, "kv/2", "kv/0", "kv/1")
+	var history *History
+	synctest.Test(t, func(t *testing.T) {
+		s := seated(t)
+		r := s.restless()
+		second, err := r.on(0).CreateTable(t.Context(), "second", 0o755)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b := newBank(t, r.on, r.groups, s.table, second)
+		history = b.operate(t.Context(), faultyTime(), func(work context.Context) {
+			s.trouble(work, "kv/2", "kv/0", "kv/1")
+		})
+		s.c.WaitWhole()
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		b.close(ctx)
 	})
-	s.c.WaitWhole()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	b.close(ctx)
 	history.Check(t, transactions, minTxnAnswers)
 }
