@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/binaries"
 )
 
 // stepTimeout bounds each command and each wait.
@@ -20,10 +22,8 @@ var long = os.Getenv("DC_LONG") != ""
 // build puts the binaries into PATH.
 func build(t *testing.T) {
 	bin := t.TempDir()
-	cmd := exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "./cmd/dcd", "./cmd/dcctl")
-	cmd.Dir = "../.."
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	if err := binaries.Install(bin, binaries.Real); err != nil {
+		t.Fatal(err)
 	}
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	t.Setenv("LC_ALL", "C")

@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"missingos/internal/need"
 	"missingos/srv/pki"
 )
 
@@ -29,6 +30,7 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
+	need.Program(t, "jq", "getfattr", "flock")
 	build(t)
 	old, lose := up(t)
 	release := prepare(old[0])
@@ -36,13 +38,11 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 	prepareHistory(old[0])
 	plain, encrypted := filepath.Join(t.TempDir(), "plain"), filepath.Join(t.TempDir(), "encrypted")
 	backups := []taken{take(bank, plain, "", "")}
-	if long {
-		for range 3 {
-			backups = append(backups, take(bank, plain, "", ""))
-		}
-		recipient, file := newIdentity(t)
-		backups = append(backups, take(bank, encrypted, "--encrypt-to "+recipient, "--identity "+file))
+	for i := 0; long && i < 3; i++ {
+		backups = append(backups, take(bank, plain, "", ""))
 	}
+	recipient, file := newIdentity(t)
+	backups = append(backups, take(bank, encrypted, "--encrypt-to "+recipient, "--identity "+file))
 	bank.stop()
 	fence, ack := release()
 	before := give(old[0]) // after the backups
@@ -73,8 +73,6 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 			n.await("dcctl data check --read")
 			if i == 0 {
 				checkOldClusterStaysOut(n, old[1].dir, token)
-			}
-			if long && i == 0 {
 				audit(growAndLose(n, stop), b.least, b.most)
 			}
 		})
