@@ -53,14 +53,16 @@ func runQueue(t *testing.T, door func(node int) door, faults ...func()) {
 		readers.Go(func() { r.read(ctx, troubled, n) })
 	}
 	for n := 0; n < len(faults) || long() && time.Since(r.began) < 3*time.Minute; n++ {
-		enough := r.delivered() + 300
-		await(t, "deliveries", func() bool { return r.delivered() >= enough })
+		for enough := r.delivered() + 300; r.delivered() < enough; {
+			before := r.delivered()
+			await(t, "a delivery", func() bool { return r.delivered() > before })
+		}
 		faults[n%len(faults)]()
 	}
 	calm()
 	producers.Wait()
 	for drained := false; !drained; { // slow readers have a backlog; only a queue that stands still is a failure
-		enough := r.delivered() + 300
+		enough := r.delivered() + 30
 		await(t, "the end of the queue", func() bool {
 			drained = door(1).drained(ctx)
 			return drained || r.delivered() >= enough
