@@ -5,12 +5,9 @@
 // An operation whose outcome is unknown (dc.Unavailable; EIO and the like of a mount) may take effect at any later time, or never. A read
 // without an answer says nothing and is left out.
 //
-// The histories run twice: through srv/client on an in-process cluster whose leaders are killed, cut off and stalled, and with open,
-// read, write, flock and getxattr on the mounts of three real daemons that are killed with SIGKILL. DC_LONG=1 makes them minutes long.
-//
-// Another load through the mounts changes rows so seldom that they are read under leases, and checks that they are.
-//
-// A topic with a consumer group has a checker of its own, [QueueHistory], whose histories run in the same two ways.
+// The histories run through srv/client on an in-process cluster whose leaders are killed, cut off and stalled, and
+// through pipelined txn files of real daemons. DC_LONG=1 makes them minutes long. A topic with a consumer group has a
+// checker of its own, [QueueHistory]. tests/model uses the same models for plain system calls on mounts.
 //
 // Clusters without mounts run in virtual time. Each test with mounts runs in a process of its own, beside the others.
 // Two of them put daemons into network namespaces, for one-way partitions and changes of address; they need root.

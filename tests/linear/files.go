@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 )
@@ -102,46 +101,4 @@ func readFile(path string) (string, error) {
 	buf := make([]byte, 4096)
 	n, err := unix.Read(fd, buf)
 	return string(buf[:max(n, 0)]), err
-}
-
-// fileLocker takes locks with flock(2) on the files of a directory under /dc/lock.
-type fileLocker struct{ dir string }
-
-// Acquire blocks in flock(2) until the lock is granted or the mount gives up.
-func (l fileLocker) Acquire(_ context.Context, lock string) (Held, error) {
-	path := filepath.Join(l.dir, lock)
-	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	h := fileHeld{fd: fd}
-	if err := unix.Flock(fd, unix.LOCK_EX); err != nil {
-		unix.Close(fd)
-		return nil, err
-	}
-	// The token is the name's present holder's: ours, if we hold the lock before and after asking.
-	buf := make([]byte, 32)
-	n, err := unix.Getxattr(path, "user.dc.fence", buf)
-	if err == nil && h.Trusted() {
-		h.fence, _ = strconv.ParseUint(string(buf[:n]), 10, 64)
-	}
-	return h, nil
-}
-
-type fileHeld struct {
-	fd    int
-	fence uint64
-}
-
-func (h fileHeld) Fence() uint64 { return h.fence }
-
-// Trusted: once the lock is lost, every use of its descriptor fails.
-func (h fileHeld) Trusted() bool {
-	_, err := unix.Pread(h.fd, make([]byte, 1), 0)
-	return err == nil
-}
-
-func (h fileHeld) Release(context.Context) error {
-	err := unix.Flock(h.fd, unix.LOCK_UN)
-	return errors.Join(err, unix.Close(h.fd))
 }

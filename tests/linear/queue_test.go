@@ -4,18 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"missingos/ctl/local"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/tests/cluster"
@@ -201,44 +196,6 @@ func TestQueueThroughTheClient(t *testing.T) {
 			c.WaitWhole()
 		},
 	)
-}
-
-func TestQueueThroughMounts(t *testing.T) {
-	if !inOwnProcess(t) {
-		return
-	}
-	d := startDaemons(t)
-	at := func(node int) fileDoor {
-		return fileDoor(filepath.Join(d.mount(node), "topics", fmt.Sprint("queue", os.Getpid())))
-	}
-	err := errors.Join(os.MkdirAll(at(1).path("groups/g"), 0o755),
-		os.WriteFile(at(1).path("groups/g/ctl"), fmt.Appendln(nil, "visibility", queueVisibility), 0),
-		os.WriteFile(at(1).path(".dc/ctl"), fmt.Appendln(nil, "segment-bytes 64K\npartitions", queuePartitions), 0))
-	if err != nil {
-		t.Fatal(err)
-	}
-	d.dcctl("local", "up")
-	next := victim(d.leader)
-	// Not by dcctl: a child closes the files that it inherits, and would wait for the daemon that it is to wake.
-	processes, err := local.Open(local.Config{Dir: d.dir, Out: io.Discard})
-	if err != nil {
-		t.Fatal(err)
-	}
-	kill := func() {
-		i := strconv.Itoa(next())
-		d.dcctl("local", "kill", i)
-		time.Sleep(faultLasts)
-		d.dcctl("local", "start", i)
-	}
-	stop := func() {
-		i := next()
-		err := processes.Pause(i)
-		time.Sleep(faultLasts)
-		if err = errors.Join(err, processes.Resume(i)); err != nil {
-			t.Error(err)
-		}
-	}
-	runQueue(t, func(node int) door { return at(node) }, kill, stop)
 }
 
 func TestTheQueueCheckerBites(t *testing.T) {

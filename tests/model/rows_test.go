@@ -28,7 +28,7 @@ var (
 	registers = []string{"kv/rows/a", "lock/rows/a", "data/rows/a"}
 	exclusive = []string{"kv/rows/x", "lock/rows/x", "data/rows/x"}
 	// quiet rows change so seldom that nodes read them under leases.
-	quiet = []string{"kv/rows/b", "kv/rows/m", "kv/rows/z", "lock/rows/b", "data/rows/b"}
+	quiet = []string{"kv/rows/b", "kv/rows/m", "kv/rows/z/column", "lock/rows/b", "data/rows/b"}
 )
 
 const swapped, counter = "kv/rows/n", "kv/rows/s"
@@ -46,6 +46,7 @@ func startRows(w *world) workload {
 	w.prepare("lock/rows")
 	w.prepare("data/rows")
 	w.prepareTable("rows")
+	w.prepare("kv/rows/z")
 	existing := slices.Concat(registers, quiet, []string{swapped})
 	for _, key := range existing {
 		w.await("rows", func() error { return writeFile(w.mount(1)+"/"+key, os.O_CREATE|os.O_TRUNC, "0") })
