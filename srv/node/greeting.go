@@ -15,10 +15,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"missingos/internal/longlock"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/longlock"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
 )

@@ -12,9 +12,9 @@ import (
 
 	"missingos/consensus"
 	"missingos/consensus/logstore"
-	"missingos/internal/longlock"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/longlock"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
 )

@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"missingos/internal/longlock"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/longlock"
 	"missingos/srv/svc/svcpb"
 )
 

@@ -133,7 +133,7 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"srv/client", "srv/dcpb", "srv/pki", "srv/replica", "srv/rpc", "srv/tree", "srv/tree/builtin",
 		"srv/meta", "storage/machine/meta", // to found a cluster and to read its map
 		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",
-		"internal/longlock",
+		"srv/internal/longlock",
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
