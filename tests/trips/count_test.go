@@ -49,12 +49,8 @@ func flock(uid int, path string) error {
 	})
 }
 
-// command runs the start of a shell command, which the path completes. It is nil without DC_LONG, because on a busy
-// machine a new process needs many tries to finish within a short lease.
+// command runs the start of a shell command, which the path completes.
 func command(start string) action {
-	if os.Getenv("DC_LONG") == "" {
-		return nil
-	}
 	return func(uid int, path string) error { return shell(uid, "", start+" "+path) }
 }
 
@@ -100,9 +96,6 @@ func TestTripsAndRequests(t *testing.T) {
 	} {
 		for _, uid := range []int{root, user} {
 			t.Run(fmt.Sprintf("%s %s as %d", c.name, c.path, uid), func(t *testing.T) {
-				if c.do == nil {
-					t.Skip("needs DC_LONG=1")
-				}
 				limit := c.requests
 				if uid != root {
 					limit += 2 // for the access control lists of the mount's root and of the file

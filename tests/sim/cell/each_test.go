@@ -34,21 +34,22 @@ func TestMain(m *testing.M) {
 }
 
 func TestEachReachesMoreNodesThanOneSpecCanName(t *testing.T) {
-	if os.Getenv("DC_LONG") == "" {
-		t.Skip("takes several seconds; set DC_LONG=1")
+	if testing.Short() {
+		t.Skip("takes several seconds")
 	}
-	each(t, 1000, t.Output())
+	each(t, 1000, 16, t.Output())
 }
 
 // BenchmarkEach runs dcctl each through a mount and three voters. The hollow nodes start no process. They report a
 // start and an end, and store their output as agents do, but through one client of /dc/data.
 func BenchmarkEach(b *testing.B) {
 	for b.Loop() {
-		each(b, *eachNodes, os.Stdout)
+		each(b, *eachNodes, *eachNodes, os.Stdout)
 	}
 }
 
-func each(t testing.TB, nodes int, out io.Writer) {
+// each lets so many writers store output at once. The calls of more wait for each other, and time out on a busy machine.
+func each(t testing.TB, nodes, writers int, out io.Writer) {
 	c, mount, h := startVoters(t)
 	data := client.NewData(c.Client(1), client.DataConfig{
 		Worker: true, Nodes: func() []dc.NodeID { return voters{}.Replicas(0) },
@@ -57,7 +58,10 @@ func each(t testing.TB, nodes int, out io.Writer) {
 	files := datafs.New(datafs.Config{Service: data, Node: 1})
 	defer files.Close(t.Context())
 	var output atomic.Pointer[string]
+	writing := make(chan struct{}, writers)
 	h.started = func(ctx context.Context, o *work.Outcome) {
+		writing <- struct{}{}
+		defer func() { <-writing }()
 		h.finish(ctx, &archive.Archive{Files: files.Files(), Node: 1}, o, *output.Load())
 	}
 	defer h.nodes.Wait()
