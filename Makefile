@@ -11,8 +11,8 @@ test-long: export RAPID_SEED = 0
 # The compiler and the linters are faster with fewer garbage collections.
 build lint race-build: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
-# Tests that run make must not inherit the options of this one.
-TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1
+# Tests that run make must not inherit the options of this one. Parallel tests mostly wait, so four run at once.
+TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -parallel 4
 VERSION ?= 0.13.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
@@ -36,23 +36,28 @@ APICHECK := $(GO) -C tests/tools run ./apicheck
 # The release that `make api-baseline` and `make compat-fixture` record.
 RELEASE ?= 0.12
 RELEASE_COMMIT ?= 4302b492
-SOURCES := cmd consensus ctl fs internal scheduler srv storage tests
+SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
-# Pure functions and a list of slow tests are left out; `make race RACE_SKIP=` runs those tests too.
-# Property tests make a fifth of their checks (-short).
+# Packages and tests without concurrency are left out.
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
+SCRIPT := missingos/tests/script
+# These run real daemons through faults, and spend much of their time waiting.
+DAEMONS := $(addprefix missingos/tests/,model survive upgrade chaos linear backup)
+# This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
+QUIET := missingos/tests/trips
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 # Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
-LONG_DAEMONS := missingos/tests/script missingos/tests/linear missingos/tests/chaos
-# This keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
-LONG_ALONE := missingos/tests/bench/groups
+LONG_DAEMONS := $(SCRIPT) $(DAEMONS)
+# The first keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
+LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
-.PHONY: deps-mount test-script test-packages long-compute long-daemons long-packages api-baseline compat-fixture
+.PHONY: test-daemons test-packages test-script test-quiet
+.PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture
 .PHONY: soak race-build share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
@@ -112,27 +117,34 @@ down: build ## stop it (its data stay in DIR; `rm -rf` that to start afresh)
 demo: deps-mount build ## the main job on real input, across all five trees, with a node killed in the middle
 	tests/demo/run
 
-# tests/script takes longest and mostly waits for timeouts, so it runs beside the other packages from the start.
-test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (22 minutes on 2 cores)
-	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
+# The parts run one after the other. Linux shares the processors among sessions, and each daemon of `dcctl local up` is
+# one, so a dozen of them would starve the tests of other packages.
+test: deps build ## all but the long tests: real mounts, three-node clusters, faults, upgrades, simulation
+	@$(MAKE) --no-print-directory --keep-going -j1 test-daemons test-packages test-script test-quiet
 
-test-script:
-	$(TEST) -timeout 60m ./tests/script
+test-daemons:
+	$(TEST) -p 3 -timeout 40m $(DAEMONS)
 
 test-packages:
-	$(TEST) -timeout 30m $$($(GO) list ./... | grep -v '/tests/script$$')
+	$(TEST) -p 3 -timeout 40m $(filter-out $(DAEMONS) $(SCRIPT) $(QUIET),$(shell PATH='$(PATH)' $(GO) list ./...))
 	cd cmd/dc-s3 && $(TEST) ./gateway
 
+test-script:
+	$(TEST) -timeout 60m $(SCRIPT)
+
+test-quiet:
+	$(TEST) -p 1 $(QUIET)
+
 race: deps ## the tests of the core packages under the race detector
-	CGO_ENABLED=1 $(TEST) -race -short -timeout 20m -skip '$(RACE_SKIP)' \
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(TEST) -race -timeout 60m -skip '$(RACE_SKIP)' \
 		$$($(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
 
 race-build:
 	CGO_ENABLED=1 $(GO) build -race $(RACE)
 
-test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (an hour)
+test-long: build ## every test with its long schedule and new seeds, and programs that people run
 	@tests/tools/deps long
-	$(LONG_TEST) $(LONG_ALONE)
+	$(LONG_TEST) -p 1 $(LONG_ALONE)
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
 
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
@@ -166,7 +178,7 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz
 
-check: deps lint ## lint, then the short tests of the packages changed since BASE (about three minutes)
+check: deps lint ## lint, then the short tests of the packages changed since BASE
 	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
 	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(TEST) -short -p 3 $$pkgs; fi
 
