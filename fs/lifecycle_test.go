@@ -17,8 +17,8 @@ import (
 
 	"missingos/fs"
 	"missingos/fs/synth"
-	"missingos/internal/need"
 	"missingos/srv/dc"
+	"missingos/tests/need"
 )
 
 // daemonEnv makes the test binary a daemon that mounts at the variable's value until its standard input ends.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 func put(t *testing.T, fd int, s string) {

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"missingos/internal/need"
 	"missingos/srv/topic/topictest"
+	"missingos/tests/need"
 )
 
 // show is a shell function that prints the messages of a topic between bars.

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"missingos/internal/need"
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/tests/need"
 )
 
 // Both programs append a byte to the file ticks again and again, not on their main thread.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 func TestATaskSeesItsOwnCgroupsAndCannotChangeThem(t *testing.T) {

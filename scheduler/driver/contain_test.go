@@ -15,10 +15,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"missingos/internal/need"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/tests/need"
 )
 
 func (r *rig) contained(directives, script string) *Task {

@@ -13,10 +13,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"missingos/internal/need"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
+	"missingos/tests/need"
 )
 
 // The test binary is also the shim.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 // goSources returns Go's sources below a directory in pieces of 20 lines. It leaves out the pieces with characters

@@ -73,7 +73,7 @@ var libraries = []struct {
 	{"github.com/dgraph-io/badger", []string{"storage", "tests"}, "the disk is storage's alone"},
 	{"google.golang.org/grpc", []string{"srv", "consensus/transport", "ctl", "tests"}, "transport lives in srv and consensus/transport"},
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
-	{"os/exec", []string{"scheduler/driver", "scheduler/agent", "ctl", "fs", "tests", "internal/need"}, "processes are run by task drivers and the local cluster (fs: fusermount3 only)"},
+	{"os/exec", []string{"scheduler/driver", "scheduler/agent", "ctl", "fs", "tests"}, "processes are run by task drivers and the local cluster (fs: fusermount3 only)"},
 }
 
 // forbidden says which room must not import which.
@@ -245,7 +245,7 @@ func TestTopLevelIsAsPlanned(t *testing.T) {
 		t.Fatal(err)
 	}
 	allowed := []string{
-		"cmd", "fs", "srv", "ctl", "storage", "consensus", "scheduler", "internal", "docs", "tests", "bin", "dist",
+		"cmd", "fs", "srv", "ctl", "storage", "consensus", "scheduler", "docs", "tests", "bin", "dist",
 		"go.mod", "go.sum", "Makefile", "README.md", "LICENSE", "CONTRIBUTING.md", "buf.yaml", "buf.gen.yaml",
 	}
 	for _, e := range entries {

@@ -13,8 +13,8 @@ import (
 
 	"filippo.io/age"
 
-	"missingos/internal/need"
 	"missingos/srv/pki"
+	"missingos/tests/need"
 )
 
 // A taken is a backup, and the steps of the ledger between which it was made.

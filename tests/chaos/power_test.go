@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/crashtest"
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"missingos/internal/need"
 	"missingos/srv/node"
+	"missingos/tests/need"
 )
 
 // A logRig is /dc/log on three nodes.

@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"missingos/internal/need"
 	"missingos/srv/dcpb"
+	"missingos/tests/need"
 )
 
 // A lab is a site whose machines also have a hosts file each, and no name server.

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 // A processDoor publishes, takes and settles through processes, and kills some of them at work.

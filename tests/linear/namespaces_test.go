@@ -13,10 +13,10 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"missingos/internal/need"
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/netns"
+	"missingos/tests/need"
 )
 
 // A site is three daemons, each in a network namespace of its own, joined by a bridge in a fourth.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 const prometheusConfig = `global: {scrape_interval: 2s}

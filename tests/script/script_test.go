@@ -14,8 +14,8 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"missingos/internal/need"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/need"
 )
 
 func TestTrees(t *testing.T) { runScripts(t, "testdata/trees", true) }

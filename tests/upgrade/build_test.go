@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 // programs has a directory of binaries for each version.

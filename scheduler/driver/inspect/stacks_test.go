@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"missingos/internal/need"
+	"missingos/tests/need"
 )
 
 func run(t testing.TB, command ...string) string {

@@ -19,10 +19,10 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"missingos/internal/need"
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/netns"
+	"missingos/tests/need"
 )
 
 const (
