@@ -35,6 +35,9 @@ const (
 	// it would gain and lose leaderships with every file.
 	marginShare    = 16
 	maxMarginBytes = 64 * dc.MiB
+
+	// A node is nearly full with less than another reserve, or this much, free above its reserve.
+	maxNearlyFullBytes = 2 * dc.GiB
 )
 
 var (
@@ -251,6 +254,13 @@ func (s *space) sizes() (free, total uint64) {
 }
 
 func (s *space) isFull() bool { return s.state.Load().full != nil }
+
+// isNearlyFull tells whether shards should reclaim the space of deleted rows. Blocks are refused before the node is
+// full, so that would be too late.
+func (s *space) isNearlyFull() bool {
+	now := s.state.Load()
+	return now.full != nil || now.free.bytes < now.reserve.bytes+min(now.reserve.bytes, maxNearlyFullBytes)
+}
 
 // checkReserve implements consensus.HostConfig.Reserve.
 func (s *space) checkReserve() (usableBytes uint64, err error) {
