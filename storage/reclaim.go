@@ -55,9 +55,9 @@ func (s *Shard) canReclaim() bool {
 	return true
 }
 
-// mayReclaimLocked tells whether the node is full and the shard may have garbage that no survey has seen.
+// mayReclaimLocked tells whether the node is nearly full and the shard may have garbage that no survey has seen.
 func (s *Shard) mayReclaimLocked() bool {
-	return uint64(s.applied.Index) > s.gen.garbage.surveyed && s.cfg.Full()
+	return uint64(s.applied.Index) > s.gen.garbage.surveyed && s.cfg.NearlyFull()
 }
 
 // worthSurveying is mayReclaimLocked for an open shard whose tables are large enough to matter.

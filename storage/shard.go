@@ -47,6 +47,9 @@ type Config struct {
 	// Full, if set, tells whether the node lacks space, inodes or descriptors. An idle shard then leaves its files as
 	// they are, since closing and opening them takes all three, unless that frees space; see reclaim.go.
 	Full func() bool
+	// NearlyFull, if set, tells whether the node needs the space of deleted rows. It must hold whenever Full does,
+	// which is its default.
+	NearlyFull func() bool
 
 	progress func() // tells Advances that a long verification is getting on
 
@@ -109,6 +112,9 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Full == nil {
 		c.Full = func() bool { return false }
+	}
+	if c.NearlyFull == nil {
+		c.NearlyFull = c.Full
 	}
 	if c.progress == nil {
 		c.progress = func() {}
@@ -237,7 +243,7 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 	if err != nil {
 		return nil, dc.Wrap(err, "storage.open", dir)
 	}
-	if shelved && s.cfg.Full() && tableBytes(path) >= reclaimBytes && s.canReclaim() {
+	if shelved && s.cfg.NearlyFull() && tableBytes(path) >= reclaimBytes && s.canReclaim() {
 		shelved = false // it may have garbage whose space the node needs
 	}
 	if shelved && s.cfg.ShelveAfter >= 0 {

@@ -73,7 +73,7 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 	var used atomic.Bool
 	m.shard, err = storage.Open(dir, m.kind.Machine(), storage.Config{
 		Log: r.log.With("group", m.id.String()), CacheBytes: m.kind.CacheBytes, WriteAfter: m.kind.WriteAfter,
-		BootID: r.bootID, MakeRoom: r.makeRoom, Full: r.full,
+		BootID: r.bootID, MakeRoom: r.makeRoom, Full: r.full, NearlyFull: r.nearlyFull,
 		Fatal: func(err error) {
 			if used.Load() {
 				r.fatal(err)

@@ -43,6 +43,7 @@ type replicas struct {
 	incarnations dc.Gate      // see [directory.allowsIncarnations]
 	makeRoom     func() error // optional: see storage.Config.MakeRoom
 	full         func() bool  // optional: see storage.Config.Full
+	nearlyFull   func() bool  // optional: see storage.Config.NearlyFull
 	greeter      *greeter     // optional: knows whether the node was started from an old copy
 
 	change longlock.Mutex // one open, close or destroy at a time; taken before mu
