@@ -105,7 +105,7 @@ func (c *conversation) run(ctx context.Context, cgroups []int) error {
 	}
 	defer context.AfterFunc(ctx, func() {
 		_ = conn.Send(shim.Order{Stop: true})
-		_ = conn.SetReadDeadline(time.Now().Add(2 * shim.HangUpGrace))
+		_ = conn.SetReadDeadline(time.Now().Add(3 * shim.HangUpGrace))
 	})()
 	c.emit(&session.Output{Started: true})
 	for _, note := range c.notes {
