@@ -64,7 +64,6 @@ type world struct {
 	*mounts
 
 	victim atomic.Int64 // the node of the present fault, or 0
-	faults atomic.Int64 // how many have begun
 	filled atomic.Bool  // a disk was full at some time
 
 	clients  []*client
@@ -95,7 +94,6 @@ func runClients(t *testing.T) {
 		case fault:
 			w.filled.Store(w.filled.Load() || e.Fills)
 			w.victim.Store(int64(e.Node))
-			w.faults.Add(1)
 		case recovered:
 			w.awaitProgress()
 			w.victim.Store(0)
@@ -181,7 +179,7 @@ func (w *world) awaitProgress() {
 		goals = append(goals, c.steps.Load()+1)
 	}
 	for i, c := range w.clients {
-		w.await(c.subject, func() error {
+		w.await(c.workload, func() error {
 			if c.steps.Load() < goals[i] && !w.t.Failed() {
 				return fmt.Errorf("client %d makes no progress: %w", c.id, errNotYet)
 			}
@@ -193,24 +191,26 @@ func (w *world) awaitProgress() {
 // A client makes one call at a time.
 type client struct {
 	*world
-	subject string
-	id      int
-	random  *rand.Rand
-	steps   atomic.Int64 // that have succeeded
+	workload string
+	subject  string // of its history; the workload unless the client changes it
+	id       int
+	random   *rand.Rand
+	steps    atomic.Int64 // that have succeeded
 }
 
 // spawn starts a client that repeats step, with that pause on average.
 // An error that no fault explains is a violation, and ends the client.
 func (w *world) spawn(subject string, pause time.Duration, step func(*client) error) {
 	id := len(w.clients)
-	c := &client{world: w, subject: subject, id: id, random: rand.New(rand.NewPCG(w.seed, uint64(100+id)))}
+	random := rand.New(rand.NewPCG(w.seed, uint64(100+id)))
+	c := &client{world: w, workload: subject, subject: subject, id: id, random: random}
 	w.clients = append(w.clients, c)
 	w.running.Go(func() {
 		for ; !w.stopping.Load(); time.Sleep(rand.N(2 * pause)) {
 			switch err := step(c); {
 			case err == nil:
 				c.steps.Add(1)
-			case transient(err):
+			case transient(err) && (w.filled.Load() || !errors.Is(err, syscall.ENOSPC)):
 				c.note(c.subject, "client %d: %v", id, err)
 				if !errors.Is(err, syscall.ENOTCONN) { // each such call may have left an unknown outcome
 					time.Sleep(time.Second)
@@ -225,8 +225,15 @@ func (w *world) spawn(subject string, pause time.Duration, step func(*client) er
 
 // node chooses a node. Every second client avoids that of the present fault, and so goes on working through it.
 func (c *client) node() int {
+	if c.id%2 == 0 {
+		return c.healthyNode()
+	}
+	return 1 + c.random.IntN(daemons.Nodes)
+}
+
+func (c *client) healthyNode() int {
 	node := 1 + c.random.IntN(daemons.Nodes)
-	if c.id%2 == 0 && node == int(c.victim.Load()) {
+	if node == int(c.victim.Load()) {
 		return 1 + node%daemons.Nodes
 	}
 	return node

@@ -37,6 +37,8 @@ type fileTree struct {
 
 // A version is the result of a change.
 type version struct {
+	kind    string // the first word of its description
+	failed  bool
 	listing listing
 	usage   usage
 	write   bool // it may have been applied in part
@@ -109,6 +111,9 @@ func startFiles(w *world) workload {
 				f.check(w.mount(f.writer), span{now, now})
 				f.check(w.mount(1+f.writer%daemons.Nodes), span{now, now})
 			}
+			if err := checkEachKindWorks(trees); err != nil {
+				w.fail("files", err)
+			}
 			w.t.Logf("files: %d changes in %d trees", changes, len(trees))
 		},
 		checkRestored: func(mount string, backup span) {
@@ -119,6 +124,24 @@ func startFiles(w *world) workload {
 			}
 		},
 	}
+}
+
+// checkEachKindWorks finds a kind of change that always fails, and so would pass for the effect of faults.
+func checkEachKindWorks(trees []*fileTree) error {
+	failures, works := map[string]int{}, map[string]bool{}
+	for _, f := range trees {
+		for _, v := range f.versions[1:] {
+			if works[v.kind] = works[v.kind] || !v.failed; v.failed {
+				failures[v.kind]++
+			}
+		}
+	}
+	for kind, n := range failures {
+		if n > 3 && !works[kind] {
+			return fmt.Errorf("%s has failed %d times, and never succeeded", kind, n)
+		}
+	}
+	return nil
 }
 
 func newFileTree(c *client, name string) (*fileTree, error) {
@@ -229,7 +252,7 @@ func (f *fileTree) change(v version, text string, do func(top string) error) err
 		err = do(top)
 	}
 	f.note(f.name, "n%d: change %d, %s: %v", node, len(f.versions), text, err)
-	if err != nil {
+	if v.kind, v.failed = strings.Fields(text)[0], err != nil; v.failed {
 		f.ended, err = true, f.unlessLost(fmt.Errorf("%s: %w", text, err))
 	} else if !f.writeBack {
 		v.durable = time.Now()

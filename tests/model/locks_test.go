@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,9 +32,10 @@ var fencedLogs = []string{"/kv/rows/fenced", "/topics/fenced/log", "/data/locks/
 type lockers struct {
 	*world
 	holders *linear.History
-	// The acknowledged increments, guarded by the world's mutex.
+	// What was acknowledged, guarded by the world's mutex.
 	greatest map[string]int
 	counted  map[increment]bool
+	tokens   map[string]uint64 // the last that each fenced log has acknowledged
 }
 
 type increment struct {
@@ -42,7 +44,7 @@ type increment struct {
 }
 
 func startLocks(w *world) workload {
-	l := lockers{w, linear.NewHistory(), map[string]int{}, map[increment]bool{}}
+	l := lockers{w, linear.NewHistory(), map[string]int{}, map[increment]bool{}, map[string]uint64{}}
 	for _, dir := range []string{"lock/locks", "data/locks", "topics/fenced"} {
 		w.prepare(dir)
 	}
@@ -62,9 +64,16 @@ func startLocks(w *world) workload {
 		})
 	}
 	return workload{
-		check:         func() { w.await("locks", func() error { return checkFencedLogs(w.mount(1)) }) },
-		checkRestored: func(mount string, _ span) { w.await("locks", func() error { return checkFencedLogs(mount) }) },
-		checkHistory:  func() { l.holders.Check(w.t, linear.Locks, 20) },
+		check: func() {
+			if len(l.tokens) != len(fencedLogs) {
+				w.fail("locks", fmt.Errorf("only these logs have accepted a token: %v", l.tokens))
+			}
+			w.await("locks", func() error { return checkFencedLogs(w.mount(1), l.tokens) })
+		},
+		checkRestored: func(mount string, _ span) {
+			w.await("locks", func() error { return checkFencedLogs(mount, nil) })
+		},
+		checkHistory: func() { l.holders.Check(w.t, linear.Locks, 20) },
 	}
 }
 
@@ -154,11 +163,15 @@ func (l lockers) writeFenced(mount, log string, token uint64) error {
 		_, err := fmt.Fprintln(f, token)
 		return err
 	})
-	l.note("locks", "token %d to %s: %v", token, log, err)
+	if l.note("locks", "token %d to %s: %v", token, log, err); err == nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.tokens[log] = max(l.tokens[log], token)
+	}
 	return err
 }
 
-func checkFencedLogs(mount string) error {
+func checkFencedLogs(mount string, acknowledged map[string]uint64) error {
 	for _, log := range fencedLogs {
 		text, err := readFile(mount + log)
 		if err != nil {
@@ -171,6 +184,9 @@ func checkFencedLogs(mount string) error {
 				return errors.Join(err, fmt.Errorf("%s has accepted token %s after %d", log, word, last))
 			}
 			tokens = append(tokens, token)
+		}
+		if token, ok := acknowledged[log]; ok && !slices.Contains(tokens, token) {
+			return fmt.Errorf("%s has lost token %d", log, token)
 		}
 	}
 	return nil

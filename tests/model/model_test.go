@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -112,7 +113,7 @@ func (o *operator) backupDir() string { return filepath.Join(o.Dir, "backup") }
 func (o *operator) strike(r round, whole []*dcpb.AdminGroup) {
 	text := fmt.Sprintf("n%d is %s (moves: %t, backup: %t)", r.node, r.fault.Name, r.moves, r.backup)
 	o.T.Log(time.Now().Format(timeFormat), text)
-	o.tell(event{Kind: fault, Node: r.node, Text: text, Fills: strings.HasPrefix(r.fault.Name, "filled")})
+	o.tell(event{Kind: fault, Node: r.node, Text: text, Fills: r.fills()})
 	other := 1 + r.node%daemons.Nodes
 	ctx, cancel := context.WithCancel(o.T.Context())
 	var beside sync.WaitGroup
@@ -167,14 +168,17 @@ func (o *operator) move(ctx context.Context, node int, whole []*dcpb.AdminGroup,
 
 var (
 	slotNumber = regexp.MustCompile(`(?m)^\d+`)
-	crash      = regexp.MustCompile(`(?m)^(panic|fatal error): .*\n.*`)
+	crash      = regexp.MustCompile(`(?m)^(panic|fatal error): .*\n.*|the daemon must stop.*`)
+	noSpace    = regexp.MustCompile(`SIGBUS|no space`)
 )
 
-// checkLogs looks for crashes, since a daemon that has exited is simply started again.
+// checkLogs looks for crashes, since a daemon that has exited is simply started again. A daemon may stop when its disk
+// has no free byte, also of SIGBUS; see docs/limits.md.
 func (o *operator) checkLogs() {
-	for node := 1; node <= daemons.Nodes; node++ {
+	filled := slices.ContainsFunc(o.plan.rounds, round.fills)
+	for node := restoredNode; node <= daemons.Nodes; node++ {
 		for _, text := range crash.FindAllString(o.Log(node), -1) {
-			if !strings.Contains(text, "SIGBUS") { // a known defect on a disk without a free byte; see docs/limits.md
+			if !filled || !noSpace.MatchString(text) {
 				o.T.Errorf("n%d has crashed: %s", node, text)
 			}
 		}

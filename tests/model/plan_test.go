@@ -62,6 +62,10 @@ type round struct {
 	hurry  bool // the next fault comes before the cluster has recovered
 }
 
+func (r round) fills() bool {
+	return r.fault.Name == daemons.Full.Name || r.fault.Name == daemons.AllFull.Name
+}
+
 func newPlan(seed uint64) plan {
 	r := rand.New(rand.NewPCG(seed, 0))
 	p := plan{seed: seed, scale: pick(r, binaries.Real, binaries.Fast, binaries.Fast, binaries.Fast)}

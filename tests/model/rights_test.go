@@ -23,6 +23,7 @@ const stranger = 4242
 type rights struct {
 	*world
 	files     int
+	spreading string // has a new rule, which a node learns when it is in touch; no step succeeds before all have
 	withdrawn []string
 }
 
@@ -32,6 +33,14 @@ func startRights(w *world) workload {
 		w.prepare(tree + "/rights")
 	}
 	w.spawn("rights", time.Second, r.withdraw)
+	w.await("rights", func() error {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(r.withdrawn) == 0 && !w.t.Failed() {
+			return fmt.Errorf("no right is withdrawn: %w", errNotYet)
+		}
+		return nil
+	})
 	for node := 1; node <= daemons.Nodes; node++ {
 		w.spawn("rights", 500*time.Millisecond, func(c *client) error {
 			w.mu.Lock()
@@ -49,9 +58,14 @@ func startRights(w *world) workload {
 }
 
 func (r *rights) withdraw(c *client) error {
+	if r.spreading != "" {
+		if err := r.confirm(r.spreading); err != nil {
+			return fmt.Errorf("%v: %w", err, errNotYet)
+		}
+		r.spreading = ""
+	}
 	r.files++
 	file := fmt.Sprintf("/%s/rights/%d", pick(c.random, "kv", "lock", "data"), r.files)
-	faults, quiet := r.faults.Load(), r.victim.Load() == 0
 	err := writeFile(r.mount(c.node())+file, os.O_CREATE|os.O_EXCL, "secret")
 	for node := 1; node <= daemons.Nodes; node++ {
 		for _, way := range r.waysTo(r.mount(node), file) {
@@ -66,23 +80,29 @@ func (r *rights) withdraw(c *client) error {
 	if r.has(policy) && c.random.IntN(3) > 0 {
 		rule := fmt.Sprintf("deny user:%d read /dc%s\n", stranger, file)
 		err = writeFile(r.mount(c.node())+"/auth/policy", os.O_APPEND, rule)
-		r.note("rights", "a rule denies %s: %v", file, err)
-		if !quiet || r.faults.Load() != faults {
-			return err // a rule is promised only for the nodes that are in touch
+		if r.note("rights", "a rule denies %s: %v", file, err); err == nil {
+			r.spreading = file
 		}
-	} else {
-		err = os.Chmod(r.mount(c.node())+file, 0o600)
-		r.note("rights", "chmod 600 %s: %v", file, err)
+		return err
 	}
-	for node := 1; node <= daemons.Nodes && err == nil; node++ {
-		err = r.checkRefused(r.mount(node), file)
+	err = os.Chmod(r.mount(c.node())+file, 0o600)
+	if r.note("rights", "chmod 600 %s: %v", file, err); err != nil {
+		return err
 	}
-	if err == nil {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.withdrawn = append(r.withdrawn, file)
+	return r.confirm(file)
+}
+
+// confirm wants all nodes to refuse a file, now and from then on.
+func (r *rights) confirm(file string) error {
+	for node := 1; node <= daemons.Nodes; node++ {
+		if err := r.checkRefused(r.mount(node), file); err != nil {
+			return err
+		}
 	}
-	return err
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.withdrawn = append(r.withdrawn, file)
+	return nil
 }
 
 // waysTo returns the ways to read a file.

@@ -53,18 +53,26 @@ func startRows(w *world) workload {
 		r.history.Add(0, 0, r.history.Now(), linear.RowCall{Verb: linear.Put, Key: key, Value: "0"},
 			linear.RowAnswer{Done: true})
 	}
-	for node := 1; node <= daemons.Nodes; node++ {
+	for range 3 {
 		w.spawn("rows", 250*time.Millisecond, r.change)
-		w.spawn("rows", 60*time.Millisecond, func(c *client) error {
-			_, err := r.do(c.id, node, linear.RowCall{Verb: linear.Get, Key: pick(c.random, quiet...)})
-			return err
-		})
 	}
-	w.spawn("rows", time.Second, func(c *client) error {
+	// Each row has its own reader on each node, which goes on while that node is cut off and its other calls wait.
+	for node := 1; node <= daemons.Nodes; node++ {
+		for _, key := range quiet {
+			w.spawn("rows", 250*time.Millisecond, func(c *client) error {
+				_, err := r.do(c.id, node, linear.RowCall{Verb: linear.Get, Key: key})
+				return err
+			})
+		}
+	}
+	w.spawn("rows", 700*time.Millisecond, func(c *client) error {
 		put := linear.RowCall{Verb: linear.Put, Key: pick(c.random, quiet...), Value: c.unique()}
-		_, err := r.do(c.id, c.node(), put)
+		_, err := r.do(c.id, c.healthyNode(), put)
 		return err
 	})
+	for node := 1; node <= daemons.Nodes; node++ {
+		r.awaitLeasedReads(node)
+	}
 	keys := slices.Concat(existing, exclusive, []string{counter})
 	return workload{
 		check:         func() { r.check(keys) },
@@ -187,8 +195,17 @@ func putRow(file string, c linear.RowCall) (answer linear.RowAnswer, sent bool, 
 	return answer, true, unix.Rename(temporary, file)
 }
 
+func (r rows) awaitLeasedReads(node int) {
+	r.await("rows", func() error {
+		metrics, err := readFile(fmt.Sprint(r.mount(node), "/metrics/nodes/n", node))
+		if err == nil && !leasedReads.MatchString(metrics) {
+			return fmt.Errorf("n%d has read no row under a lease: %w", node, errNotYet)
+		}
+		return err
+	})
+}
+
 func (r rows) check(keys []string) {
-	leased := false
 	for node := 1; node <= daemons.Nodes; node++ {
 		for _, key := range keys {
 			r.await("rows", func() error {
@@ -196,14 +213,6 @@ func (r rows) check(keys []string) {
 				return err
 			})
 		}
-		r.await("rows", func() error {
-			metrics, err := readFile(fmt.Sprint(r.mount(node), "/metrics/nodes/n", node))
-			leased = leased || leasedReads.MatchString(metrics)
-			return err
-		})
-	}
-	if !leased {
-		r.fail("rows", errors.New("no node has read a row under a lease, so the run has not tested that"))
 	}
 }
 

@@ -19,6 +19,9 @@ var scaled = []string{"cmd/dcd", "cmd/dc-shim", "consensus", "fs", "scheduler", 
 // unscaled are directories below those whose durations are no timeouts, but defaults and bounds of what users give.
 var unscaled = []string{"scheduler/jobspec", "srv/pki"}
 
+// margins are the constants that allow for the kernel's delays, which are no shorter in a test.
+var margins = []string{"tickLag", "wakeLag", "kernelMargin"}
+
 // writeOverlay writes the scaled source files below work, and returns the file that lists them for go build.
 func writeOverlay(root, work string, scale Scale) (string, error) {
 	var overlay struct{ Replace map[string]string }
@@ -75,6 +78,9 @@ func scaleSource(name, source string, scale Scale) (string, error) {
 			}
 		}
 		if (parent.Op == token.QUO || parent.Op == token.REM) && parent.Y == node {
+			return false
+		}
+		if constant, ok := node.(*ast.ValueSpec); ok && slices.Contains(margins, constant.Names[0].Name) {
 			return false
 		}
 		_, literal := parent.X.(*ast.BasicLit)

@@ -10,6 +10,7 @@ func TestDurationsAreScaledAndUnitsAreNot(t *testing.T) {
 		{"const a = time.Second", "const a = (time.Second/2)"},
 		{"const a = 3*time.Minute + time.Millisecond", "const a = 3*(time.Minute/2) + (time.Millisecond/2)"},
 		{"func f() { set(&t, 3*time.Second) }", "func f() { set(&t, 3*(time.Second/2)) }"},
+		{"const wakeLag = 400 * time.Millisecond", ""},
 		{"const a = 24 * time.Hour", ""},
 		{"const a = math.MaxInt64 / int64(time.Second)", ""},
 		{"var a = time.Duration(ms) * time.Millisecond", ""},

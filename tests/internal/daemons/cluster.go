@@ -136,8 +136,7 @@ func (c *Cluster) start(node int) {
 
 // Log returns all that a node's daemons have printed.
 func (c *Cluster) Log(node int) string {
-	log, err := os.ReadFile(c.path(node, "log"))
-	c.must(err)
+	log, _ := os.ReadFile(c.path(node, "log")) // the node may not exist
 	return string(log)
 }
 
