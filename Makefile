@@ -42,9 +42,9 @@ RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 # Packages and tests without concurrency are left out.
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
-SCRIPT := missingos/tests/script
-# These run real daemons through faults, and spend much of their time waiting.
-DAEMONS := $(addprefix missingos/tests/,model survive upgrade chaos linear backup)
+# These run real daemons through faults, and spend much of their time waiting. The second kind uses `dcctl local up`.
+DAEMONS := $(addprefix missingos/tests/,linear model survive upgrade)
+SCRIPT := $(addprefix missingos/tests/,script chaos backup)
 # This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
 QUIET := missingos/tests/trips
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
@@ -130,7 +130,7 @@ test-packages:
 	cd cmd/dc-s3 && $(TEST) ./gateway
 
 test-script:
-	$(TEST) -timeout 60m $(SCRIPT)
+	$(TEST) -p 2 -timeout 60m $(SCRIPT)
 
 test-quiet:
 	$(TEST) -p 1 $(QUIET)
