@@ -39,9 +39,10 @@ RELEASE_COMMIT ?= 4302b492
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
-# Packages and tests without concurrency are left out.
+# Packages and tests without concurrency are left out, and those of race-long are left to `make test-long`.
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
-RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
+RACE_LISTS := tests/tools/race-skip tests/tools/race-long
+RACE_SKIP := $(shell grep -h '^[A-Z^]' $(RACE_LISTS) | paste -sd'|')
 # These run real daemons through faults, and spend much of their time waiting. The second kind uses `dcctl local up`.
 DAEMONS := $(addprefix missingos/tests/,linear model survive upgrade)
 SCRIPT := $(addprefix missingos/tests/,script chaos backup)
@@ -136,7 +137,7 @@ test-quiet:
 	$(TEST) -p 1 $(QUIET)
 
 race: deps ## the tests of the core packages under the race detector
-	CGO_ENABLED=1 RAPID_CHECKS=20 $(TEST) -race -timeout 60m -skip '$(RACE_SKIP)' \
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(TEST) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' \
 		$$($(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
 
 race-build:
@@ -146,6 +147,7 @@ test-long: build ## every test with its long schedule and new seeds, and program
 	@tests/tools/deps long
 	$(LONG_TEST) -p 1 $(LONG_ALONE)
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
+	@$(MAKE) --no-print-directory race RACE_LISTS=tests/tools/race-skip
 
 soak: deps ## the model test with new seeds, for as long as FOR says (needs root)
 	@[ "$$(id -u)" = 0 ] || { echo "make soak needs root" >&2; exit 1; }
