@@ -3,12 +3,12 @@ package local
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"slices"
 	"strconv"
 	"syscall"
+	"time"
 )
 
 // The ports that nodes are given begin here, above what Debian's packages listen on.
@@ -16,6 +16,10 @@ const firstPort = 20_000
 
 // Web ports lie between this and firstPort, so that none takes the peer port of a node that is down.
 const firstWebPort = 12_000
+
+// The search for a port begins one further after each portStep. A random choice would now and then take the port of
+// another cluster's node that is down.
+const portStep = 200 * time.Millisecond
 
 // reservations keep other local clusters from choosing a port before its daemon has bound it. Each is an abstract Unix
 // socket, which like the port belongs to the network namespace, and which ends with this process.
@@ -49,8 +53,9 @@ func (r *reservations) freeAddress(first, end int, nodes []nodeState) (string, e
 		return listensAt("127.0.0.1:0")
 	}
 	var err error
-	for range 100 {
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(first+rand.IntN(end-first)))
+	next := int(time.Now().UnixNano() / int64(portStep) % int64(end-first))
+	for i := range end - first {
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(first+(next+i)%(end-first)))
 		if slices.Contains(nodes, nodeState{Address: addr}) {
 			continue
 		}
