@@ -9,6 +9,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/auth"
+	"github.com/versity/versitygw/s3api/utils"
 	"github.com/versity/versitygw/s3err"
 	"github.com/versity/versitygw/s3response"
 )
@@ -69,9 +70,13 @@ func (s *store) setOnBucket(ctx context.Context, bucket, name string, value []by
 }
 
 // GetBucketAcl names the owner. versitygw calls it for every request, but one for an object seldom needs the answer.
+// This is also the only call between its check of the signature and its reading of the headers.
 func (s *store) GetBucketAcl(ctx context.Context, in *s3.GetBucketAclInput) ([]byte, error) {
 	http := ctx.(*fasthttp.RequestCtx)
-	if namesObject(http) && http.Request.Header.Peek("X-Amz-Expected-Bucket-Owner") == nil {
+	if http.UserValue(string(utils.ContextKeyAccount)) != nil {
+		adoptQueryOptions(&http.Request)
+	}
+	if operationOf(http).target == onObject && http.Request.Header.Peek("X-Amz-Expected-Bucket-Owner") == nil {
 		return nil, nil
 	}
 	return answer(ctx, s, *in.Bucket, func(r *request) ([]byte, error) {

@@ -18,6 +18,7 @@ var errSourceChanged = errors.New("the file was changed through the mount while 
 
 func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (s3response.CopyObjectOutput, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.CopyObjectOutput, _ error) {
+		r.reportProgress()
 		source, err := r.openSource(*in.CopySource, backend.PreConditions{
 			IfMatch: in.CopySourceIfMatch, IfNoneMatch: in.CopySourceIfNoneMatch,
 			IfModSince: in.CopySourceIfModifiedSince, IfUnmodeSince: in.CopySourceIfUnmodifiedSince,
@@ -29,7 +30,7 @@ func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (
 		if source.st.Size > maxPutBytes {
 			return out, s3err.GetCopySourceObjectTooLargeErr(maxPutBytes)
 		}
-		given, err := copiedProperties(in, source.properties)
+		given, err := copiedProperties(ctx, in, source.properties)
 		if err != nil {
 			return out, err
 		}
@@ -48,11 +49,11 @@ func (s *store) CopyObject(ctx context.Context, in s3response.CopyObjectInput) (
 	})
 }
 
-func copiedProperties(in s3response.CopyObjectInput, source properties) (properties, error) {
+func copiedProperties(ctx context.Context, in s3response.CopyObjectInput, source properties) (properties, error) {
 	p, err := properties{
 		Type: *in.ContentType, Encoding: *in.ContentEncoding, Disposition: *in.ContentDisposition,
 		Language: *in.ContentLanguage, Cache: *in.CacheControl, Expires: *in.Expires, Metadata: in.Metadata,
-	}.complete(*in.Tagging)
+	}.complete(ctx, *in.Tagging)
 	if in.TaggingDirective != types.TaggingDirectiveReplace {
 		p.Tags = source.Tags
 	}
@@ -69,6 +70,7 @@ func copiedProperties(in s3response.CopyObjectInput, source properties) (propert
 
 func (s *store) UploadPartCopy(ctx context.Context, in *s3.UploadPartCopyInput) (s3response.CopyPartResult, error) {
 	return answer(ctx, s, *in.Bucket, func(r *request) (out s3response.CopyPartResult, _ error) {
+		r.reportProgress()
 		source, err := r.openSource(*in.CopySource, backend.PreConditions{
 			IfMatch: in.CopySourceIfMatch, IfNoneMatch: in.CopySourceIfNoneMatch,
 			IfModSince: in.CopySourceIfModifiedSince, IfUnmodeSince: in.CopySourceIfUnmodifiedSince,
@@ -102,14 +104,18 @@ func (r *request) openSource(header string, conditions backend.PreConditions) (*
 		return nil, err
 	}
 	defer bucket.Close()
+	if owner := r.header("X-Amz-Source-Expected-Bucket-Owner"); owner != "" {
+		if st, err := bucket.stat(""); err != nil || r.owner(st.Uid).ID != owner {
+			return nil, cmp.Or[error](err, errDenied)
+		}
+	}
 	o, err := r.openObject(bucket, key)
 	if err != nil {
 		return nil, err
 	}
-	conditions.IfUnmodeSince = inclusive(conditions.IfUnmodeSince)
-	if backend.EvaluatePreconditions(o.ETag, o.modified(), conditions) != nil {
+	if o.evaluate(conditions) != nil {
 		o.Close()
-		return nil, s3err.GetAPIError(s3err.ErrPreconditionFailed)
+		return nil, errCondition
 	}
 	return o, nil
 }
@@ -123,19 +129,25 @@ func (o *object) copyFrom(source *object, offset, length int64, algorithm types.
 			return err
 		}
 	}
-	return o.appendRange(source, offset, length)
+	return o.appendObject(source, offset, length)
+}
+
+// appendObject appends a range of an object, unless that has been edited since it was opened.
+func (o *object) appendObject(source *object, offset, length int64) error {
+	err := o.appendRange(source.file, offset, length)
+	if err == nil && length > 0 && !source.unchanged(source.Stamp) {
+		return errSourceChanged
+	}
+	return err
 }
 
 // appendRange shares the source's blocks where the filesystem can.
-func (o *object) appendRange(source *object, offset, length int64) error {
-	for end := offset + length; offset < end; {
-		n, err := unix.CopyFileRange(source.fd(), &offset, o.fd(), nil, int(end-offset), 0)
-		if err != nil || n == 0 {
-			return cmp.Or(err, errSourceChanged)
+func (o *object) appendRange(source file, offset, length int64) error {
+	return o.grow(length, func(done int64) (int, error) {
+		n, err := unix.CopyFileRange(source.fd(), new(offset+done), o.fd(), nil, int(length-done), 0)
+		if err == nil && n == 0 {
+			err = errSourceChanged
 		}
-	}
-	if length > 0 && !source.unchanged(source.Stamp) {
-		return errSourceChanged
-	}
-	return nil
+		return n, err
+	})
 }

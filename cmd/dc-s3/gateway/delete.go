@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/xml"
 	"errors"
 	"io"
 	"strings"
@@ -15,10 +16,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const maxDeletions = 1000
+const (
+	maxDeletions = 1000
+
+	ifMatchSize = "x-amz-if-match-size"
+	ifMatchTime = "x-amz-if-match-last-modified-time"
+)
 
 func (s *store) DeleteObject(ctx context.Context, in *s3.DeleteObjectInput) (*s3.DeleteObjectOutput, error) {
 	return &s3.DeleteObjectOutput{}, s.serve(ctx, *in.Bucket, func(r *request) error {
+		// versitygw drops a condition that it cannot parse, or whose time lies ahead.
+		if r.header(ifMatchSize) != "" && in.IfMatchSize == nil ||
+			r.header(ifMatchTime) != "" && in.IfMatchLastModifiedTime == nil ||
+			r.header("If-Match") != "" && in.IfMatch == nil {
+			return errCondition
+		}
 		return r.delete(types.ObjectIdentifier{
 			Key: in.Key, VersionId: in.VersionId,
 			ETag: in.IfMatch, LastModifiedTime: in.IfMatchLastModifiedTime, Size: in.IfMatchSize,
@@ -31,13 +43,17 @@ func (s *store) DeleteObjects(ctx context.Context, in *s3.DeleteObjectsInput) (s
 		if len(in.Delete.Objects) > maxDeletions {
 			return out, s3err.GetAPIError(s3err.ErrMalformedXML)
 		}
+		var options struct{ Quiet bool } // versitygw does not pass it on
+		if xml.Unmarshal(r.http.Request.Body(), &options) != nil {
+			return out, s3err.GetAPIError(s3err.ErrMalformedXML)
+		}
 		for _, id := range in.Delete.Objects {
 			switch err := r.translate(r.delete(id)); {
 			case errors.Is(err, errUnavailable): // each further key would wait as long
 				return out, err
 			case err != nil:
 				out.Error = append(out.Error, s3err.ObjectDeleteError(id.Key, id.VersionId, err))
-			default:
+			case !options.Quiet:
 				out.Deleted = append(out.Deleted, types.DeletedObject{Key: id.Key, VersionId: id.VersionId})
 			}
 		}
@@ -50,15 +66,15 @@ func deleteCondition(id types.ObjectIdentifier) condition {
 		return nil
 	}
 	return func(o *object) error {
-		if o != nil && (id.ETag != nil && !o.matches(*id.ETag) || id.Size != nil && *id.Size != o.st.Size ||
-			id.LastModifiedTime != nil && id.LastModifiedTime.Unix() != o.st.Mtim.Sec) {
-			return s3err.GetAPIError(s3err.ErrPreconditionFailed)
+		if o == nil && id.ETag != nil || o != nil && (id.ETag != nil && !o.matches(*id.ETag) ||
+			id.Size != nil && *id.Size != o.st.Size || id.LastModifiedTime != nil && id.LastModifiedTime.Unix() != o.st.Mtim.Sec) {
+			return errCondition
 		}
 		return nil
 	}
 }
 
-// delete removes an object. It succeeds if there is none.
+// delete removes an object. It succeeds if there is none, unless the request names an ETag.
 func (r *request) delete(id types.ObjectIdentifier) error {
 	if id.Key == nil {
 		return errBadKey
@@ -76,6 +92,9 @@ func (r *request) delete(id types.ObjectIdentifier) error {
 			err = r.unlink(dir, name, deleteCondition(id))
 		}
 	}
+	if absent(err) && id.ETag != nil {
+		return errCondition
+	}
 	if err == nil {
 		err = r.syncDir(dir)
 		r.prune(path)
@@ -92,11 +111,11 @@ func (r *request) unlink(dir file, name string, when condition) error {
 		return err
 	}
 	defer l.release()
-	if err := fence(dir, name); err != nil {
+	if err := r.fence(dir, l); err != nil {
 		return err
 	}
 	if st, err := dir.stat(name); err != nil || !isRegular(st) {
-		return err
+		return cmp.Or(err, r.check(when, dir, name))
 	}
 	if err := cmp.Or(r.check(when, dir, name), l.confirm()); err != nil {
 		return err

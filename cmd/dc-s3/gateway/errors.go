@@ -13,6 +13,7 @@ var (
 	errDenied       = s3err.GetAPIError(s3err.ErrAccessDenied)
 	errNoSuchKey    = s3err.GetAPIError(s3err.ErrNoSuchKey)
 	errNoSuchUpload = s3err.GetAPIError(s3err.ErrNoSuchUpload)
+	errCondition    = s3err.GetAPIError(s3err.ErrPreconditionFailed)
 	errNoLocks      = s3err.GetAPIError(s3err.ErrMissingObjectLockConfiguration)
 	errNoGrants     = notImplemented("ACLs and bucket policies are not supported. " +
 		"Use chmod, setfacl or /dc/auth/policy.")
@@ -22,6 +23,8 @@ var (
 		"The key leads through a symbolic link, and those are not followed.")
 	errQuota = apiError(http.StatusForbidden, "QuotaExceeded",
 		"The quota of the bucket, or of a directory above or in it, is used up. Delete objects, or raise it.")
+	errHashing = apiError(http.StatusServiceUnavailable, "SlowDown",
+		"The ETag of a file that was written through the mount is still being computed. Try again.")
 	errUnavailable = apiError(http.StatusServiceUnavailable, "ServiceUnavailable",
 		"This node cannot use /dc/data at the moment. Try again.")
 )

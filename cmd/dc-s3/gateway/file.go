@@ -58,10 +58,24 @@ func openPath(path string, flags int) (file, error) {
 	return file{os.NewFile(uintptr(fd), path)}, nil
 }
 
+// dup gives another descriptor of the file. It fails if the file has been closed.
+func (f file) dup() (file, error) {
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return file{}, err
+	}
+	var fd int
+	closed := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
+	if err := cmp.Or(closed, err); err != nil {
+		return file{}, err
+	}
+	return file{os.NewFile(uintptr(fd), f.Name())}, nil
+}
+
 // open opens a path below a directory; "" is the directory itself. The kernel refuses all symbolic links on the way.
 func (f file) open(path string, flags int) (file, error) {
 	how := unix.OpenHow{Flags: uint64(flags | unix.O_CLOEXEC), Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS}
-	if flags&unix.O_TMPFILE == unix.O_TMPFILE {
+	if flags&unix.O_TMPFILE == unix.O_TMPFILE || flags&unix.O_CREAT != 0 {
 		how.Mode = 0o666
 	}
 	fd, err := unix.Openat2(f.fd(), cmp.Or(path, "."), &how)
@@ -115,10 +129,6 @@ func isDir(st unix.Stat_t) bool     { return st.Mode&unix.S_IFMT == unix.S_IFDIR
 
 // procPath names the file for calls that do not take a descriptor, or none with O_PATH.
 func (f file) procPath() string { return "/proc/self/fd/" + strconv.Itoa(f.fd()) }
-
-func (f file) link(dir file, name string) error {
-	return unix.Linkat(unix.AT_FDCWD, f.procPath(), dir.fd(), name, unix.AT_SYMLINK_FOLLOW)
-}
 
 // xattr reads an extended attribute; it is nil if there is none.
 func (f file) xattr(name string) ([]byte, error) {

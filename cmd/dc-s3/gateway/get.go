@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"mime"
+	"net/http"
 	"path"
 	"time"
 
@@ -25,7 +26,7 @@ func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetOb
 		if err != nil {
 			return nil, err
 		}
-		out, err := o.get(in)
+		out, err := o.get(in, r.header("If-Range"))
 		if err != nil {
 			r.http.Response.Header.Set("ETag", o.ETag) // a 304 must have it
 			o.Close()
@@ -34,10 +35,10 @@ func (s *store) GetObject(ctx context.Context, in *s3.GetObjectInput) (*s3.GetOb
 	})
 }
 
-func (o *object) get(in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
-	err := backend.EvaluatePreconditions(o.ETag, o.modified(), backend.PreConditions{
+func (o *object) get(in *s3.GetObjectInput, ifRange string) (*s3.GetObjectOutput, error) {
+	err := o.evaluate(backend.PreConditions{
 		IfMatch: in.IfMatch, IfNoneMatch: in.IfNoneMatch, IfModSince: in.IfModifiedSince,
-		IfUnmodeSince: inclusive(in.IfUnmodifiedSince),
+		IfUnmodeSince: in.IfUnmodifiedSince,
 	})
 	if err != nil {
 		return nil, err
@@ -48,7 +49,11 @@ func (o *object) get(in *s3.GetObjectInput) (*s3.GetObjectOutput, error) {
 		ContentEncoding: &o.Encoding, ContentDisposition: &o.Disposition, ContentLanguage: &o.Language,
 		CacheControl: &o.Cache, ExpiresString: &o.Expires,
 	}
-	offset, length, partial, err := backend.ParseObjectRange(o.st.Size, *in.Range)
+	wanted := *in.Range
+	if ifRange != "" && !backend.AreEtagsSame(ifRange, o.ETag) && ifRange != o.modified().Format(http.TimeFormat) {
+		wanted = "" // the client has a part of another version
+	}
+	offset, length, partial, err := backend.ParseObjectRange(o.st.Size, wanted)
 	if in.PartNumber != nil {
 		offset, length, out.PartsCount, err = o.part(*in.PartNumber)
 		partial = length > 0
@@ -93,12 +98,20 @@ func (d *download) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// inclusive corrects If-Unmodified-Since for versitygw, which fails it for an object of that very second.
-func inclusive(t *time.Time) *time.Time {
-	if t == nil {
-		return nil
+// evaluate judges the conditions of a read. versitygw knows no lists of ETags, and fails If-Unmodified-Since for an
+// object of that very second.
+func (o *object) evaluate(c backend.PreConditions) error {
+	etag := backend.TrimEtag(&o.ETag)
+	if c.IfMatch != nil && o.matches(*c.IfMatch) {
+		c.IfMatch = etag
 	}
-	return new(t.Add(time.Nanosecond))
+	if c.IfNoneMatch != nil && o.matches(weak(*c.IfNoneMatch)) {
+		c.IfNoneMatch = etag
+	}
+	if c.IfUnmodeSince != nil {
+		c.IfUnmodeSince = new(c.IfUnmodeSince.Add(time.Nanosecond))
+	}
+	return backend.EvaluatePreconditions(o.ETag, o.modified(), c)
 }
 
 // part gives the range of a part. An object that was put whole is its own first part, and has no count.

@@ -53,8 +53,12 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r rig) anotherServer() *rig {
-	server, err := New(Config{Mount: r.state.Mount, Hosts: []string{"127.0.0.1"}, Log: slog.Default()})
+func (r rig) anotherServer(adjust ...func(*store)) *rig {
+	s := newStore(r.state, slog.Default())
+	for _, change := range adjust {
+		change(s)
+	}
+	server, err := newServer(Config{Mount: r.state.Mount, Hosts: []string{"127.0.0.1"}, Log: slog.Default()}, s)
 	r.must(err)
 	ctx, stop := context.WithCancel(context.Background())
 	l, err := Listen(ctx, "127.0.0.1:0")

@@ -15,8 +15,11 @@ const (
 	maxPartChecksums = 400     // more might not fit into an attribute
 	maxHashedBytes   = maxPutBytes
 
-	idleTimeout = time.Minute      // for each read or write of a connection
-	lockTimeout = 30 * time.Second // longer than the locks of a dead node last
-	pageTimeout = 10 * time.Second // a page of a listing ends after this
-	keyLifetime = time.Second      // of a key and its user in memory
+	idleTimeout   = time.Minute      // for each read or write of a connection
+	lockTimeout   = 30 * time.Second // longer than the locks of a dead node last
+	pageTimeout   = 10 * time.Second // a page of a listing ends after this
+	hashTimeout   = 40 * time.Second // with pageTimeout, less than clients wait for an answer
+	joinTimeout   = time.Hour        // for an earlier request to complete the same upload
+	progressEvery = 5 * time.Second  // white space is sent during a copy or a completion
+	keyLifetime   = time.Second      // of a key and its user in memory
 )

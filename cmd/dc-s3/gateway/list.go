@@ -10,6 +10,7 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/s3response"
 )
 
@@ -33,7 +34,7 @@ func (s *store) ListObjectsV2(ctx context.Context, in *s3.ListObjectsV2Input) (s
 		err := p.fill(r)
 		out = s3response.ListObjectsV2Result{
 			Name: in.Bucket, Prefix: r.encode(p.prefix), Delimiter: r.optional(p.delimiter), MaxKeys: in.MaxKeys,
-			StartAfter: r.optional(*in.StartAfter), EncodingType: r.encoding(),
+			StartAfter: r.optional(*in.StartAfter), EncodingType: encoding(r.http),
 			Contents: p.objects, CommonPrefixes: p.prefixes, KeyCount: new(int32(p.count())), IsTruncated: &p.truncated,
 		}
 		if r.http.QueryArgs().Has("continuation-token") {
@@ -50,9 +51,10 @@ func (s *store) ListObjects(ctx context.Context, in *s3.ListObjectsInput) (s3res
 	return answer(ctx, s, *in.Bucket, func(r *request) (s3response.ListObjectsResult, error) {
 		p := page{prefix: *in.Prefix, delimiter: *in.Delimiter, last: *in.Marker, limit: int(*in.MaxKeys), owners: true}
 		err := p.fill(r)
+		// The prefix is not encoded, because boto3 decodes that of the other listings but not this one.
 		out := s3response.ListObjectsResult{
 			Name: in.Bucket, Prefix: in.Prefix, Delimiter: r.optional(p.delimiter), MaxKeys: in.MaxKeys,
-			Marker: r.encode(*in.Marker), EncodingType: r.encoding(),
+			Marker: r.encode(*in.Marker), EncodingType: encoding(r.http),
 			Contents: p.objects, CommonPrefixes: p.prefixes, IsTruncated: &p.truncated,
 		}
 		if p.truncated {
@@ -70,7 +72,8 @@ func (s *store) ListObjectVersions(
 		Bucket: in.Bucket, Prefix: in.Prefix, Delimiter: in.Delimiter, Marker: in.KeyMarker, MaxKeys: in.MaxKeys,
 	})
 	out := s3response.ListVersionsResult{
-		Name: list.Name, Prefix: list.Prefix, Delimiter: list.Delimiter, MaxKeys: list.MaxKeys,
+		Name: list.Name, Prefix: encodeKey(ctx.(*fasthttp.RequestCtx), *in.Prefix),
+		Delimiter: list.Delimiter, MaxKeys: list.MaxKeys,
 		KeyMarker: list.Marker, VersionIdMarker: in.VersionIdMarker, EncodingType: list.EncodingType,
 		CommonPrefixes: list.CommonPrefixes, IsTruncated: list.IsTruncated, NextKeyMarker: list.NextMarker,
 	}
@@ -87,19 +90,21 @@ func (s *store) ListObjectVersions(
 }
 
 // encoding is how the client wants keys to be listed. XML cannot hold all characters that a key can.
-func (r *request) encoding() types.EncodingType {
-	if string(r.http.QueryArgs().Peek("encoding-type")) == "url" {
+func encoding(c *fasthttp.RequestCtx) types.EncodingType {
+	if string(c.QueryArgs().Peek("encoding-type")) == "url" {
 		return types.EncodingTypeUrl
 	}
 	return ""
 }
 
-func (r *request) encode(key string) *string {
-	if r.encoding() != "" {
+func encodeKey(c *fasthttp.RequestCtx, key string) *string {
+	if encoding(c) != "" {
 		key = keyEscapes.Replace(url.QueryEscape(key))
 	}
 	return &key
 }
+
+func (r *request) encode(key string) *string { return encodeKey(r.http, key) }
 
 // optional is encode for a field that is left out when it is empty.
 func (r *request) optional(key string) *string {

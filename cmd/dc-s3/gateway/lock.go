@@ -14,13 +14,16 @@ import (
 
 const (
 	// lockFiles is the number of files over which the names are hashed. All nodes must agree on it.
-	lockFiles = 256
-	lockPoll  = 5 * time.Millisecond
+	lockFiles   = 256
+	lockPoll    = 5 * time.Millisecond
+	maxLockPoll = 50 * time.Millisecond
 )
 
 // A lock keeps the requests of all nodes from replacing or removing a name. It is not on the object's own file, where
 // every reader could hold it.
 type lock struct {
+	dir   uint64 // its inode number
+	name  string
 	file  file
 	local chan struct{}
 }
@@ -31,7 +34,7 @@ func (r *request) lock(dir file, name string) (*lock, error) {
 		return nil, err
 	}
 	index := int(crc32.ChecksumIEEE(fmt.Appendln(nil, st.Ino, name)) % lockFiles)
-	l, timeout := &lock{local: r.store.locks[index]}, time.After(lockTimeout)
+	l, timeout := &lock{dir: st.Ino, name: name, local: r.store.locks[index]}, time.After(lockTimeout)
 	select {
 	case l.local <- struct{}{}:
 	case <-timeout:
@@ -49,12 +52,16 @@ func (l *lock) acquire(path string, timeout <-chan time.Time) (err error) {
 	if l.file, err = openPath(path, unix.O_CREAT|unix.O_NOFOLLOW); err != nil {
 		return fmt.Errorf("lock: %v", err) // the errno must not be taken for the object's
 	}
-	for {
-		if err := unix.Flock(l.file.fd(), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK {
+	return l.file.flock(timeout)
+}
+
+func (f file) flock(timeout <-chan time.Time) error {
+	for wait := lockPoll; ; wait = min(wait+wait/8, maxLockPoll) {
+		if err := unix.Flock(f.fd(), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK {
 			return err
 		}
 		select {
-		case <-time.After(lockPoll):
+		case <-time.After(wait):
 		case <-timeout:
 			return s3err.GetAPIError(s3err.ErrSlowDown)
 		}

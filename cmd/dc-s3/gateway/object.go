@@ -1,9 +1,11 @@
 package gateway
 
 import (
+	"context"
 	"crypto/md5"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"time"
 
@@ -48,8 +50,16 @@ type properties struct {
 	Tags        map[string]string `json:"tags,omitempty"`
 }
 
-// complete adds the tags of a request, and drops the encoding that only its transfer had.
-func (p properties) complete(tagging string) (_ properties, err error) {
+// complete adds the tags of a request and the metadata in its query, and drops the encoding that only its transfer had.
+func (p properties) complete(ctx context.Context, tagging string) (properties, error) {
+	more, err := queryMetadata(ctx)
+	if err != nil {
+		return p, err
+	}
+	if len(more) > 0 {
+		p.Metadata = maps.Collect(maps.All(p.Metadata))
+		maps.Copy(p.Metadata, more)
+	}
 	var encodings []string
 	for name := range strings.SplitSeq(p.Encoding, ",") {
 		if strings.TrimSpace(name) != "aws-chunked" {
@@ -74,6 +84,7 @@ type object struct {
 	file
 	record
 	st unix.Stat_t
+	unfinished
 }
 
 func (o *object) modified() time.Time { return time.Unix(o.st.Mtim.Sec, 0).UTC() }
@@ -171,20 +182,33 @@ func opaqueETag(st unix.Stat_t, stamp string) string {
 	return fmt.Sprintf(`"%x-1"`, md5.Sum(fmt.Appendln(nil, st.Ino, stamp)))
 }
 
-// hashOnce is hash with the result stored, and shared among the requests that wait for it.
+// hashOnce is hash with the result stored, and shared among the requests that wait for it. One that has waited too long
+// asks its client to try again, while the hashing goes on.
 func (r *request) hashOnce(o *object, stamp string) (string, error) {
 	if known, err := loadJSON[digest](o.file, digestXattr); err != nil || known.Stamp == stamp {
 		return known.ETag, err
 	}
-	etag, err, _ := r.store.hashing.Do(fmt.Sprintln(o.st.Ino, stamp), func() (any, error) {
-		etag, err := o.hash()
-		if err == nil && o.unchanged(stamp) {
-			// The reader may not be allowed to write. If this fails too, the next request hashes again.
-			_ = r.asServer(func() error { return storeJSON(o.file, digestXattr, digest{etag, stamp}) })
+	own := *o
+	hashed := r.store.hashing.DoChan(fmt.Sprintln(o.st.Ino, stamp), func() (_ any, err error) {
+		if own.file, err = own.dup(); err != nil {
+			return "", err
+		}
+		defer own.Close()
+		defer lockThread()()
+		etag, err := own.hash()
+		if err == nil && own.unchanged(stamp) {
+			// This thread has the server's ids, since the reader may not be allowed to write. If it fails, the next
+			// request hashes again.
+			_ = storeJSON(own.file, digestXattr, digest{etag, stamp})
 		}
 		return etag, err
 	})
-	return etag.(string), err
+	select {
+	case result := <-hashed:
+		return result.Val.(string), result.Err
+	case <-time.After(r.store.hashTimeout):
+		return "", errHashing
+	}
 }
 
 // hash computes the ETag. A multipart object keeps its own if it was only touched, copied or compacted.

@@ -54,7 +54,12 @@ func (r *request) publish(o *object, key string, when condition) error {
 	if err != nil {
 		return err
 	}
-	if err := o.seal(); err != nil {
+	if o.outside {
+		err = r.asServer(o.seal)
+	} else {
+		err = o.seal()
+	}
+	if err != nil {
 		return err
 	}
 	if name == "" {
@@ -62,8 +67,8 @@ func (r *request) publish(o *object, key string, when condition) error {
 	}
 	err = r.inDirectory(path, func(dir file) error {
 		// A link fails if the name exists, so a new key needs no lock.
-		if when == nil || when(nil) == nil {
-			if err := o.link(dir, name); err != unix.EEXIST {
+		if !o.outside && (when == nil || when(nil) == nil) {
+			if err := o.link(dir, name); err != unix.EEXIST && err != unix.EDQUOT {
 				return err
 			}
 		}
@@ -82,7 +87,7 @@ func (r *request) replace(o *object, dir file, name string, when condition) erro
 		return err
 	}
 	defer l.release()
-	if err := fence(dir, name); err != nil {
+	if err := r.fence(dir, l); err != nil {
 		return err
 	}
 	// Under the lock, other requests can create the name but not remove it. So this must precede the check.
@@ -95,13 +100,13 @@ func (r *request) replace(o *object, dir file, name string, when condition) erro
 	if err := r.check(when, dir, name); err != nil {
 		return err
 	}
-	if missing != nil {
-		return o.link(dir, name)
+	if missing == nil {
+		err = o.inheritAccess(old)
 	}
-	if err := o.inheritAccess(old); err != nil {
-		return err
+	if err == nil {
+		err = o.takeName(dir, l, missing == nil)
 	}
-	if err := o.renameOver(dir, stagingName(name), name, l.confirm); err != nil {
+	if err != nil {
 		return err
 	}
 	// After a pause, the staging name may have been that of the lock's next holder.
@@ -111,21 +116,46 @@ func (r *request) replace(o *object, dir file, name string, when condition) erro
 	return nil
 }
 
+// takeName gives a new file the name that l locks.
+func (o *object) takeName(dir file, l *lock, exists bool) (err error) {
+	if !o.outside {
+		if exists {
+			err = o.renameOver(dir, stagingName(l.name), l.name, l.confirm)
+		} else {
+			err = o.link(dir, l.name)
+		}
+		if err != unix.EDQUOT || !exists && o.makeRoom == nil {
+			return err
+		}
+		// The quota has no room for one more name.
+		if err := o.moveOutside(); err != nil {
+			return err
+		}
+		if err := o.r.asServer(o.seal); err != nil {
+			return err
+		}
+	}
+	if exists {
+		return o.renameIn(dir, l, 0)
+	}
+	return o.renameIn(dir, l, unix.RENAME_NOREPLACE)
+}
+
 func stagingName(name string) string {
 	return fmt.Sprintf("%s%x", hiddenPrefix, sha256.Sum224([]byte(name)))
 }
 
 // fence removes what an earlier holder of the lock has staged to replace or delete a name. If that holder was only
 // paused, its rename then fails.
-func fence(dir file, name string) error {
-	_, err := dir.stat(stagingName(name))
-	if err == nil {
-		err = os.RemoveAll(dir.procPath() + "/" + stagingName(name))
+func (r *request) fence(dir file, l *lock) error {
+	remove := func(path string) error {
+		if _, err := os.Lstat(path); errors.Is(err, unix.ENOENT) {
+			return nil
+		}
+		return os.RemoveAll(path)
 	}
-	if err == unix.ENOENT {
-		return nil
-	}
-	return err
+	return cmp.Or(remove(dir.procPath()+"/"+stagingName(l.name)),
+		r.asServer(func() error { return remove(r.outsidePath(l)) }))
 }
 
 // renameOver gives a new file a name that may exist. A link cannot do that, so the file first gets a hidden name.

@@ -26,15 +26,19 @@ func (s *store) PutObject(ctx context.Context, in s3response.PutObjectInput) (s3
 		given, err := properties{
 			Type: *in.ContentType, Encoding: *in.ContentEncoding, Disposition: *in.ContentDisposition,
 			Language: *in.ContentLanguage, Cache: *in.CacheControl, Expires: *in.Expires, Metadata: in.Metadata,
-		}.complete(*in.Tagging)
+		}.complete(ctx, *in.Tagging)
+		if err != nil {
+			return out, err
+		}
+		content, err := r.checkForm(in.Body)
 		if err != nil {
 			return out, err
 		}
 		// The length of a form includes what follows its file.
-		b := body{in.Body, *in.ContentLength, !r.http.IsPost(), checksumOf(&in, in.ChecksumAlgorithm)}
+		b := body{content, *in.ContentLength, !r.http.IsPost(), checksumOf(&in, in.ChecksumAlgorithm)}
 		o, err := r.put(*in.Key, func(o *object) error {
 			o.properties = given
-			return b.copyTo(o.file, &o.record)
+			return b.copyTo(o, &o.record)
 		})
 		if err != nil {
 			return out, err
@@ -55,14 +59,15 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 		return nil, err
 	}
 	err = r.inDirectory(path, func(dir file) (err error) {
-		o, err = newObject(dir)
+		o, err = r.newObject(dir)
 		return err
 	})
 	if err == nil {
-		defer o.Close()
+		o.replaces = func() int64 { return r.sizeOf(key) }
 		if err = fill(o); err == nil {
 			err = r.publish(o, key, when)
 		}
+		o.discard()
 	}
 	if err != nil {
 		for _, dir := range slices.Backward(r.made) {
@@ -72,10 +77,17 @@ func (r *request) put(key string, fill func(*object) error) (o *object, err erro
 	return o, err
 }
 
-// newObject makes a file without a name. The cluster removes it if the process dies before it is published.
-func newObject(dir file) (*object, error) {
-	f, err := dir.open("", unix.O_TMPFILE|unix.O_WRONLY)
-	return &object{file: f}, err
+// sizeOf gives the size of an object, or 0 if there is none.
+func (r *request) sizeOf(key string) int64 {
+	f, err := r.bucket.open(key, unix.O_PATH)
+	if err != nil {
+		return 0
+	}
+	defer f.Close()
+	if st, err := f.stat(""); err == nil && isRegular(st) {
+		return st.Size
+	}
+	return 0
 }
 
 // A body is content with what the client has said about it.
@@ -164,12 +176,15 @@ func (r *request) writeCondition() condition {
 			return errNoSuchKey
 		case match != "" && !o.matches(match):
 			return s3err.GetPreconditionFailedErr(s3err.ConditionIfMatch)
-		case noneMatch != "" && o != nil && o.matches(noneMatch):
+		case noneMatch != "" && o != nil && o.matches(weak(noneMatch)):
 			return s3err.GetPreconditionFailedErr(s3err.ConditionIfNoneMatch)
 		}
 		return nil
 	}
 }
+
+// weak prepares a list of ETags for the weak comparison of RFC 9110, which If-None-Match uses.
+func weak(etags string) string { return strings.ReplaceAll(etags, "W/", "") }
 
 func (o *object) matches(etags string) bool {
 	for etag := range strings.SplitSeq(etags, ",") {

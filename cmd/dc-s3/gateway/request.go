@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"sync/atomic"
+	"time"
 
 	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/auth"
@@ -32,12 +34,17 @@ type store struct {
 	hashing  singleflight.Group
 	listings listingCache
 	records  recordCache
+
+	noTmpfile                  atomic.Bool
+	progressEvery, hashTimeout time.Duration
 }
 
 func newStore(state s3state.State, log *slog.Logger) *store {
 	s := &store{
 		state: state, log: log, self: s3state.User{UID: os.Geteuid(), GID: os.Getegid()},
 		accounts: &accounts{state: state, log: log, recent: map[string]account{}},
+
+		progressEvery: progressEvery, hashTimeout: hashTimeout,
 	}
 	for i := range s.locks {
 		s.locks[i] = make(chan struct{}, 1)
@@ -53,6 +60,7 @@ type request struct {
 	data       file // /dc/data
 	bucket     file
 	bucketName string
+	isServer   bool     // during asServer
 	made       []string // the directories that it has created, in that order
 }
 
@@ -78,9 +86,7 @@ func answer[T any](ctx context.Context, s *store, bucket string, do func(*reques
 }
 
 func (r *request) run(do func(*request) error) (err error) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	defer blockSignals()()
+	defer lockThread()()
 	// It is opened each time, because the mount is a new one after the daemon has restarted.
 	if r.data, err = openPath(filepath.Join(r.store.state.Mount, "data"), unix.O_PATH); err != nil {
 		return err
@@ -99,14 +105,19 @@ func (r *request) run(do func(*request) error) (err error) {
 	return do(r)
 }
 
-// blockSignals keeps signals from interrupting this thread's calls, which would leave their outcome unknown.
-func blockSignals() (restore func()) {
+// lockThread binds the goroutine to its thread, and keeps signals from interrupting that thread's calls, which would
+// leave their outcome unknown.
+func lockThread() (unlock func()) {
+	runtime.LockOSThread()
 	var blocked, before unix.Sigset_t
 	for _, signal := range []unix.Signal{unix.SIGURG, unix.SIGTERM, unix.SIGINT} {
 		blocked.Val[0] |= 1 << (signal - 1)
 	}
 	_ = unix.PthreadSigmask(unix.SIG_BLOCK, &blocked, &before) // it fails only for invalid arguments
-	return func() { _ = unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) }
+	return func() {
+		_ = unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil)
+		runtime.UnlockOSThread()
+	}
 }
 
 // become gives this thread a user's ids for files. With a uid other than 0 it loses root's privileges over files.
@@ -136,6 +147,11 @@ func (s *store) mustBecome(u s3state.User) {
 
 // asServer runs do with the ids of the process, for the endpoint's own files.
 func (r *request) asServer(do func() error) error {
+	if r.isServer {
+		return do()
+	}
+	r.isServer = true
+	defer func() { r.isServer = false }()
 	r.store.mustBecome(r.store.self)
 	defer r.store.mustBecome(r.user)
 	return do()

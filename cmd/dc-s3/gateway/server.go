@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"reflect"
-	"strings"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -45,7 +44,10 @@ type Server struct {
 
 // New makes a server. `dcctl s3 start` must have created the state.
 func New(cfg Config) (*Server, error) {
-	s := newStore(s3state.State{Mount: cfg.Mount}, cfg.Log)
+	return newServer(cfg, newStore(s3state.State{Mount: cfg.Mount}, cfg.Log))
+}
+
+func newServer(cfg Config, s *store) (*Server, error) {
 	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
 	api, err := s3api.New(s, unusedRoot, region, s.accounts, nil, nil, nil, nil,
 		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
@@ -89,10 +91,11 @@ func aroundRequest(c fiber.Ctx) error {
 		utils.ContextKeyBodyReader.Set(c, body)
 		defer body.drain(c.RequestCtx())
 	}
-	if refusal := checkHeaders(c.RequestCtx()); refusal != nil {
+	if refusal := admit(c.RequestCtx()); refusal != nil {
 		c.Response().Header.SetContentType(fiber.MIMEApplicationXML)
 		return c.Status(refusal.StatusCode()).Send(refusal.XMLBody(utils.EnsureRequestIDs(c)))
 	}
+	defer endProgress(c.RequestCtx())
 	err := c.Next()
 	if c.Response().StatusCode() == http.StatusServiceUnavailable {
 		c.Response().SetConnectionClose() // the retry may then reach another node
@@ -100,39 +103,25 @@ func aroundRequest(c fiber.Ctx) error {
 	return err
 }
 
-func checkHeaders(c *fasthttp.RequestCtx) s3err.S3Error {
-	for name := range c.Request.Header.All() {
-		switch name := strings.ToLower(string(name)); {
-		case strings.HasPrefix(name, "x-amz-server-side-encryption"):
-			return notImplemented("Server-side encryption is not supported. Encrypt in the client.")
-		case strings.HasPrefix(name, "x-amz-object-lock-"):
-			return errNoLocks
-		case name == "x-amz-write-offset-bytes", name == "x-amz-rename-source":
-			return notImplemented("The header " + name + " is not supported.")
-		}
+type operationKey struct{}
+
+func operationOf(c *fasthttp.RequestCtx) *operation { return c.UserValue(operationKey{}).(*operation) }
+
+func admit(c *fasthttp.RequestCtx) s3err.S3Error {
+	op, refusal := identify(&c.Request)
+	if refusal != nil {
+		return refusal
 	}
 	switch length := c.Request.Header.ContentLength(); {
-	case isUpload(c):
+	case op.streams():
 	case length == -1:
 		return s3err.GetAPIError(s3err.ErrMissingContentLength)
 	case length > maxDocumentBytes:
 		return s3err.GetMaxMessageLengthExceeded(maxDocumentBytes)
 	}
+	c.SetUserValue(operationKey{}, op)
+	adoptContentParameters(&c.Request)
 	return nil
-}
-
-// isUpload tells whether versitygw streams a request's body. It reads all others into memory.
-func isUpload(c *fasthttp.RequestCtx) bool {
-	args := c.QueryArgs()
-	if !namesObject(c) {
-		return c.IsPost() && !args.Has("delete")
-	}
-	return c.IsPut() && len(c.Request.Header.Peek("X-Amz-Copy-Source")) == 0 &&
-		!args.Has("tagging") && !args.Has("acl") && !args.Has("retention") && !args.Has("legal-hold")
-}
-
-func namesObject(c *fasthttp.RequestCtx) bool {
-	return strings.Contains(strings.Trim(string(c.Path()), "/"), "/")
 }
 
 // A requestBody remembers its end. fasthttp's stream would wait for a further chunk.

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
@@ -49,7 +51,7 @@ func (s *store) CreateMultipartUpload(
 	u.properties, err = properties{
 		Type: *in.ContentType, Encoding: *in.ContentEncoding, Disposition: *in.ContentDisposition,
 		Language: *in.ContentLanguage, Cache: *in.CacheControl, Expires: *in.Expires, Metadata: in.Metadata,
-	}.complete(*in.Tagging)
+	}.complete(ctx, *in.Tagging)
 	if err != nil {
 		return out, err
 	}
@@ -112,7 +114,7 @@ func (s *store) UploadPart(ctx context.Context, in *s3.UploadPartInput) (*s3.Upl
 			if sum.Algorithm = cmp.Or(sum.Algorithm, agreed); agreed != "" && sum.Algorithm != agreed {
 				return s3err.GetChecksumTypeMismatchErr(agreed, sum.Algorithm)
 			}
-			return body{in.Body, *in.ContentLength, true, sum}.copyTo(part.file, &part.record)
+			return body{in.Body, *in.ContentLength, true, sum}.copyTo(part, &part.record)
 		})
 		if err != nil {
 			return nil, err
@@ -128,11 +130,11 @@ func (r *request) putPart(key, id string, number int32, fill func(*upload, *obje
 		return nil, err
 	}
 	defer u.dir.Close()
-	part, err := newObject(u.dir)
+	part, err := r.newObject(u.dir)
 	if err != nil {
 		return nil, err
 	}
-	defer part.Close()
+	defer part.discard()
 	if err := fill(u, part); err != nil {
 		return nil, err
 	}
@@ -150,17 +152,17 @@ func (r *request) putPart(key, id string, number int32, fill func(*upload, *obje
 }
 
 // CompleteMultipartUpload keeps the parts until the object is durable, so it can be repeated after any failure.
+// Only if a quota has no room for both are they removed just before the object gets its name.
 func (s *store) CompleteMultipartUpload(
 	ctx context.Context, in *s3.CompleteMultipartUploadInput,
 ) (out s3response.CompleteMultipartUploadResult, version string, _ error) {
 	o, err := answer(ctx, s, *in.Bucket, func(r *request) (*object, error) {
+		r.reportProgress()
 		var o *object
 		u, err := r.openUpload(*in.Key, *in.UploadId)
 		if err == nil {
 			defer u.dir.Close()
-			if o = r.completedBefore(u.Key, u.id); o == nil {
-				o, err = r.assemble(u, in)
-			}
+			o, err = r.completeOnce(u, in)
 		}
 		if err != nil {
 			if o = r.completedBefore(*in.Key, *in.UploadId); o == nil {
@@ -180,6 +182,23 @@ func (s *store) CompleteMultipartUpload(
 		out.ChecksumType = &o.Checksum.Type
 	}
 	return withChecksum(out, o.Checksum), "", nil
+}
+
+// completeOnce lets a retry wait for the request that is still joining the parts, on any node. The lock on the first
+// part only saves work, and is not one of the locks of names.
+func (r *request) completeOnce(u *upload, in *s3.CompleteMultipartUploadInput) (*object, error) {
+	if number := in.MultipartUpload.Parts[0].PartNumber; number != nil {
+		if first, err := u.dir.open(strconv.Itoa(int(*number)), unix.O_NONBLOCK); err == nil {
+			defer first.Close()
+			if err := first.flock(time.After(joinTimeout)); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if o := r.completedBefore(u.Key, u.id); o != nil {
+		return o, nil
+	}
+	return r.assemble(u, in)
 }
 
 // completedBefore gives the object, closed, if this very upload has made it.
@@ -207,11 +226,13 @@ func (r *request) assemble(u *upload, in *s3.CompleteMultipartUploadInput) (*obj
 		}
 		previous = *p.PartNumber
 	}
-	o, err := newObject(u.dir) // in the directory of the parts, it can share their blocks
+	o, err := r.newObject(u.dir) // in the directory of the parts, it can share their blocks
 	if err != nil {
 		return nil, err
 	}
-	defer o.Close()
+	defer o.discard()
+	o.replaces = func() int64 { return math.MaxInt64 - o.written } // it is no larger than its parts
+	o.makeRoom = u.dir.removeParts
 	parts, layout, size := make([]*object, len(listed)), backend.MpUploadMetadata{UploadID: u.id}, int64(0)
 	for i, p := range listed {
 		if parts[i], err = r.appendPart(o, u, p, i == len(listed)-1); err != nil {
@@ -253,7 +274,7 @@ func (r *request) appendPart(o *object, u *upload, listed types.CompletedPart, l
 	case !last && part.st.Size < backend.MinPartSize:
 		return nil, s3err.GetEntityTooSmallErr(part.st.Size, backend.MinPartSize)
 	}
-	return part, o.appendRange(part, 0, part.st.Size)
+	return part, o.appendObject(part, 0, part.st.Size)
 }
 
 func (s *store) AbortMultipartUpload(ctx context.Context, in *s3.AbortMultipartUploadInput) error {
@@ -291,15 +312,19 @@ func (r *request) dropIndex(id string) {
 func (f file) removeHidden(name string) error {
 	if dir, err := f.open(name, unix.O_DIRECTORY); err == nil {
 		defer dir.Close()
-		if ctl, err := dir.open(".dc/ctl", unix.O_WRONLY); err == nil {
-			_, _ = ctl.WriteString("trash off\n") // if it fails, the parts only take space for longer
-			ctl.Close()
-		}
-		// RemoveAll begins with an rmdir, whose failure would be a line in /dc/.dc/errors for every upload.
-		parts, _ := dir.Readdirnames(0)
-		for _, part := range parts {
-			_ = unix.Unlinkat(dir.fd(), part, 0)
-		}
+		dir.removeParts() // RemoveAll begins with an rmdir, whose failure would be a line in /dc/.dc/errors
 	}
 	return os.RemoveAll(f.procPath() + "/" + name) // it follows no symbolic link below the directory
+}
+
+// removeParts empties a directory that has just been opened, as far as it can.
+func (f file) removeParts() {
+	if ctl, err := f.open(".dc/ctl", unix.O_WRONLY); err == nil {
+		_, _ = ctl.WriteString("trash off\n") // if it fails, the parts only take space for longer
+		ctl.Close()
+	}
+	parts, _ := f.Readdirnames(0)
+	for _, part := range parts {
+		_ = unix.Unlinkat(f.fd(), part, 0)
+	}
 }

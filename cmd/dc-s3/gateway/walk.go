@@ -104,6 +104,8 @@ func (p *page) add(dir file, name, key string) (err error) {
 	if !common && (!full || strings.HasSuffix(key, "/")) {
 		if described, err = p.describe(dir, name); errors.Is(err, errNoSuchKey) || absent(err) {
 			return nil
+		} else if errors.Is(err, errHashing) && p.count() > 0 { // the next page waits again
+			full = true
 		} else if err != nil {
 			return err
 		}
