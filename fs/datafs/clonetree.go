@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"missingos/fs/synth"
+	"missingos/internal/pathname"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -64,12 +65,12 @@ func parseClone(dir file.Ino, mounted string, args []string) (c file.TreeClone, 
 	if err := cmp.Or(badSource, badName); err != nil {
 		return c, err
 	}
-	c = file.TreeClone{Base: dir, Source: path.Clean(source), Dir: dir, Name: name}
+	c = file.TreeClone{Base: dir, Source: source, Dir: dir, Name: name}
 	if !path.IsAbs(c.Source) {
 		return c, nil
 	}
 	for _, root := range []string{mounted, usualPath} {
-		if below, err := filepath.Rel(root, c.Source); err == nil && filepath.IsLocal(below) {
+		if below, ok := pathname.Below(root, source); ok {
 			c.Base, c.Source = file.Root, below
 			return c, nil
 		}

@@ -3,10 +3,10 @@ package datafs
 import (
 	"net/url"
 	"path"
-	"reflect"
 	"strings"
 	"testing"
 
+	"missingos/internal/pathname"
 	"missingos/srv/dc/file"
 )
 
@@ -18,14 +18,16 @@ func FuzzParseClone(f *testing.F) {
 		const dir = 7
 		_, _ = parseClone(dir, "/mnt/data", []string{source, name})
 		got, err := parseClone(dir, "/mnt/data", []string{url.PathEscape(source), url.PathEscape(name)})
-		want := file.TreeClone{Base: dir, Source: path.Clean(source), Dir: dir, Name: name}
+		base, rest := file.Ino(dir), pathname.Clean(source)
 		for _, root := range []string{"/mnt/data/", "/dc/data/"} {
-			if below, ok := strings.CutPrefix(path.Clean(source)+"/", root); ok {
-				want.Base, want.Source = file.Root, path.Clean(below)
+			if below, ok := strings.CutPrefix(pathname.Clean(source)+"/", root); ok {
+				base, rest = file.Root, pathname.Clean(below)
 			}
 		}
-		if (err != nil) != path.IsAbs(want.Source) || err == nil && !reflect.DeepEqual(got, want) {
-			t.Errorf("got %+v, %v; want %+v", got, err, want)
+		same := got.Base == base && pathname.Clean(got.Source) == rest && got.Dir == dir && got.Name == name &&
+			(strings.HasSuffix(source, got.Source) || rest == ".")
+		if (err != nil) != path.IsAbs(rest) || err == nil && !same {
+			t.Errorf("got %+v, %v; want %q from %v", got, err, rest, base)
 		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 
+	"missingos/internal/pathname"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -34,39 +35,65 @@ func (f Files) Stat(ctx context.Context, name string) (file.Attr, error) {
 	return f.walk(ctx, name, true)
 }
 
+// walk resolves a path name by name, as the kernel would if this filesystem were at /dc/data.
 func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr, err error) {
-	at, rest := "", strings.Split(path.Clean("/" + name)[1:], "/")
-	if rest[0] == "" {
-		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
-	}
-	for dir, links := file.Root, 0; len(rest) > 0; {
-		if err := f.checkMode(ctx, dir, fuse.X_OK); err != nil {
+	mount := pathname.Names(usualPath)
+	at, rest := slices.Clone(mount), pathname.Names(name) // the names from / on, and those that are left
+	var below []file.Attr                                 // of the names in at after mount
+	outside := dc.Errorf(dc.Invalid, "lookup", name, "a symbolic link leads out of /dc/data, or links form a loop")
+	for links := 0; len(rest) > 0; {
+		next, dir := rest[0], file.Attr{Ino: file.Root, Mode: file.Dir}
+		if rest = rest[1:]; len(below) > 0 {
+			dir = below[len(below)-1]
+		}
+		switch {
+		case next == ".." && !dir.IsDir():
+			return a, dc.Errorf(dc.NotDir, "lookup", name, "")
+		case next == "..":
+			at, below = at[:max(len(at)-1, 0)], below[:max(len(below)-1, 0)]
+			continue
+		case len(at) < len(mount) && next != mount[len(at)]:
+			return a, outside
+		case len(at) < len(mount):
+			at = append(at, next)
+			continue
+		}
+		if a, err = f.lookup(ctx, dir.Ino, at, next); err != nil {
 			return a, err
 		}
-		if a, err = f.fs.cfg.Service.Lookup(ctx, dir, rest[0]); errors.Is(err, dc.NotFound) {
-			return a, dc.Errorf(dc.NotFound, "", "", "there is no %s", path.Join("/dc/data", at, rest[0]))
-		} else if err != nil {
-			return a, err
-		}
-		if a.Mode&file.TypeMask != file.Symlink || len(rest) == 1 && !follow {
-			dir, at, rest = a.Ino, path.Join(at, rest[0]), rest[1:]
+		if a.Mode&file.TypeMask != file.Symlink || len(rest) == 0 && !follow {
+			at, below = append(at, next), append(below, a)
 			continue
 		}
 		target, err := f.fs.cfg.Service.Readlink(ctx, a.Ino)
 		if err != nil {
 			return a, err
 		}
-		if !path.IsAbs(string(target)) {
-			target = []byte(path.Join("/dc/data", at, string(target)))
+		if links++; links > maxLinks {
+			return a, outside
 		}
-		inside, ok := strings.CutPrefix(path.Clean(string(target)), "/dc/data/")
-		if links++; !ok || links > maxLinks {
-			return a, dc.Errorf(dc.Invalid, "lookup", name,
-				"a symbolic link leads out of /dc/data, or links form a loop")
+		if rest = append(pathname.Names(string(target)), rest...); path.IsAbs(string(target)) {
+			at, below = nil, nil
 		}
-		dir, at, rest = file.Root, "", append(strings.Split(inside, "/"), rest[1:]...)
 	}
-	return a, nil
+	switch {
+	case len(at) < len(mount):
+		return a, outside
+	case len(below) == 0:
+		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
+	}
+	return below[len(below)-1], nil
+}
+
+// lookup finds a name in dir, whose path has the names at.
+func (f Files) lookup(ctx context.Context, dir file.Ino, at []string, name string) (a file.Attr, err error) {
+	if err := f.checkMode(ctx, dir, fuse.X_OK); err != nil {
+		return a, err
+	}
+	if a, err = f.fs.cfg.Service.Lookup(ctx, dir, name); errors.Is(err, dc.NotFound) {
+		err = dc.Errorf(dc.NotFound, "", "", "there is no /%s/%s", strings.Join(at, "/"), name)
+	}
+	return a, err
 }
 
 // checkMode stands in for the kernel, whose check the service assumes when it answers from its cache. It asks the
@@ -92,7 +119,7 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 	if !errors.Is(err, dc.NotFound) {
 		return a, err
 	}
-	if a, err = f.ensure(ctx, path.Dir(name), file.Dir|0o700); err != nil {
+	if a, err = f.ensure(ctx, pathname.Dir(name), file.Dir|0o700); err != nil {
 		return a, err
 	}
 	if a, _, err = f.fs.cfg.Service.Make(ctx, file.Make{Dir: a.Ino, Name: path.Base(name), Mode: mode, Exclusive: true}); errors.Is(err, dc.Exists) {
@@ -206,7 +233,7 @@ func (f Files) Remove(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	dir, err := f.Stat(ctx, path.Dir(name))
+	dir, err := f.Stat(ctx, pathname.Dir(name))
 	if err == nil {
 		_, err = names.Unlink(ctx, dir.Ino, path.Base(name), a.IsDir())
 	}
@@ -215,7 +242,7 @@ func (f Files) Remove(ctx context.Context, name string) error {
 
 // RemoveTree does what the line remove-tree of a directory's ctl does.
 func (f Files) RemoveTree(ctx context.Context, name string) error {
-	dir, err := f.Stat(ctx, path.Dir(name))
+	dir, err := f.Stat(ctx, pathname.Dir(name))
 	if err != nil {
 		return err
 	}
