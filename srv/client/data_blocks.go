@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -283,7 +284,8 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 			}
 			return l, nil
 		case <-ctx.Done():
-			return l, dc.Errorf(dc.KindOf(ctx.Err()), op, id.String(), "%d of %d replicas written in time: %w", len(l.Nodes), enough, errors.Join(errs...))
+			return l, dc.Errorf(dc.KindOf(ctx.Err()), op, id.String(), "%d of %d replicas written in time: %w",
+				len(l.Nodes), enough, cmp.Or(errors.Join(errs...), ctx.Err()))
 		}
 	}
 	if len(l.Nodes) >= enough {
