@@ -118,9 +118,6 @@ func TestPosix(t *testing.T) {
 		if name == "FcntlFlockLocksFile" {
 			continue // it wants two descriptors of one process to exclude each other, which POSIX forbids and ext4 does not do
 		}
-		if name == "OpenSymlinkRace" && strings.HasPrefix(t.Name(), "TestWithWriteBack/") {
-			continue // a known defect, in docs/limits.md: the open can fail with ESTALE
-		}
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(root, name)
 			if err := os.Mkdir(dir, 0o755); err != nil {

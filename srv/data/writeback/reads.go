@@ -119,13 +119,16 @@ func (c *Cache) LeasedName(dir file.Ino, name string) (ino file.Ino, left time.D
 // Open notes ino as open and gives the beginning of its content. As under a lease, the kernel has checked the mode.
 func (c *Cache) Open(ctx context.Context, ino file.Ino, access uint32) (content file.Content, err error) {
 	named := false
-	_, err = c.read(ctx, ino, func(rows *data.Copy) error {
+	held, err := c.read(ctx, ino, func(rows *data.Copy) error {
 		if named = rows.Bare(ino).Nlink > 0; named { // otherwise only the leader knows whether it has been purged
 			c.Opened(ino)
 			content = contentOf(rows, ino, 0)
 		}
 		return nil
 	})
+	if err == nil && held && !named { // the leader may not even have heard that it was made
+		err = c.yield(ctx)
+	}
 	if err != nil || named {
 		return content, err
 	}
