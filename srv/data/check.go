@@ -113,7 +113,8 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 	return out, nil
 }
 
-// confirm leaves out the findings that other groups refute.
+// confirm leaves out the findings that other groups refute. Each directory whose parent is in another group comes by
+// here, and a loop through several groups has such a directory.
 func (s *Service) confirm(ctx context.Context, found []data.Finding) ([]data.Finding, error) {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(halvesAtOnce)
@@ -122,6 +123,12 @@ func (s *Service) confirm(ctx context.Context, found []data.Finding) ([]data.Fin
 		if f.Unless != nil {
 			g.Go(func() (err error) {
 				refuted[i], err = s.whole(ctx, *f.Unless)
+				if n := f.Unless.Name; err == nil && refuted[i] && f.Unless.Entry && n.Type == file.Dir {
+					var loop bool
+					if loop, err = s.inLoop(ctx, file.Ino(n.Ino)); loop {
+						refuted[i], found[i].Text = false, "the directory lies in itself"
+					}
+				}
 				return err
 			})
 		}
