@@ -105,17 +105,28 @@ func checkData(ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminD
 	}
 }
 
-const careEvery = 500 * time.Millisecond
+const (
+	careEvery = 500 * time.Millisecond
+	// careStalled is how long repairs may make no progress before the second check begins without them.
+	careStalled = 5 * time.Minute
+)
 
-// waitCare waits until nothing is queued or under way any more. What cannot be done now is not waited for.
+// waitCare waits until no repair is queued or under way any more. What cannot be done now is not waited for, nor is
+// balancing.
 func waitCare(ctx context.Context, c dcpb.AdminClient) error {
-	for idle := 0; idle < 4; { // what was reported is taken up a moment later
-		st, err := c.DataStatus(ctx, &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}})
-		if err != nil {
+	var done uint64
+	for idle, progressed := 0, time.Now(); idle < 4 && time.Since(progressed) < careStalled; {
+		asking, cancel := context.WithTimeout(ctx, longWait)
+		st, err := c.DataStatus(asking, &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}})
+		if cancel(); err != nil {
 			return err
 		}
-		if idle++; st.Queued+st.Moving > 0 || st.Doing != "" {
+		// What was reported is taken up a moment later, so it takes several idle answers.
+		if idle++; st.Doing != "balancing" && (st.Queued+st.Moving > 0 || st.Doing != "") {
 			idle = 0
+		}
+		if st.Done != done {
+			done, progressed = st.Done, time.Now()
 		}
 		select {
 		case <-ctx.Done():

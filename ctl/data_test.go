@@ -1,8 +1,13 @@
 package ctl
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
 
 	"missingos/srv/dcpb"
 )
@@ -17,5 +22,29 @@ func TestAGroupThatHasNotCountedHidesNoLossOfOthers(t *testing.T) {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("got %q, want %q in it", &out, want)
 		}
+	}
+}
+
+// stuckCare is a daemon whose status never changes.
+type stuckCare struct {
+	dcpb.AdminClient
+	doing string
+}
+
+func (c stuckCare) DataStatus(
+	context.Context, *dcpb.AdminDataStatusRequest, ...grpc.CallOption,
+) (*dcpb.DataCareReply, error) {
+	return &dcpb.DataCareReply{Queued: 1, Doing: c.doing}, nil
+}
+
+func TestARepairDoesNotWaitForBalancingOrForCopiesThatAreStuck(t *testing.T) {
+	for doing, limit := range map[string]time.Duration{"balancing": time.Minute, "repairing": time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			if err := waitCare(ctx, stuckCare{doing: doing}); err != nil {
+				t.Errorf("%s: %v", doing, err)
+			}
+		})
 	}
 }

@@ -123,8 +123,9 @@ func (d *Data) wholeGroups(ctx context.Context, want int) (nodes, whole int, err
 
 // Move moves a slot to a group, and returns when that serves it. ctx must allow for copying it; when ctx ends the move is called off, unless it has been decided.
 func (d *Data) Move(ctx context.Context, slot, to int) error {
-	now, err := d.first().state(ctx, false)
-	if err != nil {
+	asking, cancel := context.WithTimeout(ctx, 2*dc.OpTimeout) // without a majority, it is not for ctx to end the wait
+	now, err := d.first().state(asking, false)
+	if cancel(); err != nil {
 		return err
 	}
 	if slot < 0 || slot >= file.Slots || file.FirstGroup(uint16(slot)) >= max(int(now.Groups), 1) {

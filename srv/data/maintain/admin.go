@@ -17,7 +17,9 @@ import (
 const (
 	// checkPageTimeout bounds one page of a check; the one that counts all extents takes longest.
 	checkPageTimeout = 10 * time.Minute
-	checkListed      = 512 // blocks of a node's store that are looked up at a time
+	// answerTimeout bounds the other calls of a command whose own limit is hours, so that it ends without a majority.
+	answerTimeout = time.Minute
+	checkListed   = 512 // blocks of a node's store that are looked up at a time
 )
 
 type admin struct {
@@ -71,7 +73,9 @@ func (a *admin) DataMove(ctx context.Context, req *dcpb.DataMoveRequest) (*dcpb.
 // DataCheck checks files and blocks part by part.
 func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
 	ctx := dc.WithPrincipal(out.Context(), dc.System(a.n.ID))
-	groups, err := a.n.Files.Groups(ctx, false)
+	groups, err := inTime(ctx, func(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
+		return a.n.Files.Groups(ctx, false)
+	})
 	if err != nil {
 		return err
 	}
@@ -80,7 +84,7 @@ func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStream
 			return err
 		}
 	}
-	st, err := a.n.Files.Care(ctx)
+	st, err := inTime(ctx, a.n.Files.Care)
 	if err != nil {
 		return err
 	}
@@ -90,6 +94,13 @@ func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStream
 		}
 	}
 	return nil
+}
+
+// inTime gives a call answerTimeout.
+func inTime[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	return call(ctx)
 }
 
 func (a *admin) checkPart(ctx context.Context, groups int, part string, req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
@@ -150,7 +161,9 @@ func (a *admin) checkStore(ctx context.Context, s *dcpb.DataStore, repair bool, 
 		for i, b := range page {
 			ids[i], after = b.Block, b.Block
 		}
-		places, err := a.n.Files.Locate(ctx, ids)
+		places, err := inTime(ctx, func(ctx context.Context) ([][]dc.NodeID, error) {
+			return a.n.Files.Locate(ctx, ids)
+		})
 		if err != nil {
 			return err
 		}
