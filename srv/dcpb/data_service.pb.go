@@ -1994,21 +1994,23 @@ func (x *DataSpaceRequest) GetWantRoom() bool {
 }
 
 type DataSpaceReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Used          int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
-	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                                     // over which it spreads directories; no group knows of more than data/0. 0 means 1
-	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                          // which directories those are
-	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                                       // of its inodes to changes in other groups
-	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                                      // what it knows of slots that are not, or were not always, where they began
-	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                                 // how many slots have left it
-	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                                      // what it is doing about one that leaves
-	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                                        // if asked for
-	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                                       // calls a second, lately
-	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"`          // of data/0
-	EmptyingTrash bool                   `protobuf:"varint,60,opt,name=emptying_trash,json=emptyingTrash,proto3" json:"emptying_trash,omitempty"` // with want_room: it may help to wait
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Used             int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
+	Inodes           int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
+	Groups           uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                                              // over which it spreads directories; no group knows of more than data/0. 0 means 1
+	Dirs             string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                                   // which directories those are
+	Loans            uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                                                // of its inodes to changes in other groups
+	Places           []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                                               // what it knows of slots that are not, or were not always, where they began
+	Released         uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                                          // how many slots have left it
+	Moving           string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                                               // what it is doing about one that leaves
+	Slots            []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                                                 // if asked for
+	Load             float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                                                // calls a second, lately
+	PlannerOff       bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"`                   // of data/0
+	EmptyingTrash    bool                   `protobuf:"varint,60,opt,name=emptying_trash,json=emptyingTrash,proto3" json:"emptying_trash,omitempty"`          // with want_room: it may help to wait
+	TrashUnused      bool                   `protobuf:"varint,61,opt,name=trash_unused,json=trashUnused,proto3" json:"trash_unused,omitempty"`                // it has no trash, and has not been told of one
+	ClusterTrashless bool                   `protobuf:"varint,62,opt,name=cluster_trashless,json=clusterTrashless,proto3" json:"cluster_trashless,omitempty"` // no group has ever had a trash
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DataSpaceReply) Reset() {
@@ -2121,6 +2123,20 @@ func (x *DataSpaceReply) GetPlannerOff() bool {
 func (x *DataSpaceReply) GetEmptyingTrash() bool {
 	if x != nil {
 		return x.EmptyingTrash
+	}
+	return false
+}
+
+func (x *DataSpaceReply) GetTrashUnused() bool {
+	if x != nil {
+		return x.TrashUnused
+	}
+	return false
+}
+
+func (x *DataSpaceReply) GetClusterTrashless() bool {
+	if x != nil {
+		return x.ClusterTrashless
 	}
 	return false
 }
@@ -3053,6 +3069,7 @@ type DataLinked struct {
 	Names         uint32                 `protobuf:"varint,2,opt,name=names,proto3" json:"names,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	Quotas        []uint64               `protobuf:"varint,5,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // that it counts towards
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3115,6 +3132,307 @@ func (x *DataLinked) GetSize() int64 {
 	return 0
 }
 
+func (x *DataLinked) GetQuotas() []uint64 {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+// DataReclaimableReply tells what deleting a page of a tree would free.
+type DataReclaimableReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bytes         int64                  `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Shared        []*DataSharedSpace     `protobuf:"bytes,2,rep,name=shared,proto3" json:"shared,omitempty"` // not in bytes
+	Rest          []*DataStop            `protobuf:"bytes,3,rep,name=rest,proto3" json:"rest,omitempty"`     // takes the place of the request's stops
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataReclaimableReply) Reset() {
+	*x = DataReclaimableReply{}
+	mi := &file_data_service_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataReclaimableReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataReclaimableReply) ProtoMessage() {}
+
+func (x *DataReclaimableReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataReclaimableReply.ProtoReflect.Descriptor instead.
+func (*DataReclaimableReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *DataReclaimableReply) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataReclaimableReply) GetShared() []*DataSharedSpace {
+	if x != nil {
+		return x.Shared
+	}
+	return nil
+}
+
+func (x *DataReclaimableReply) GetRest() []*DataStop {
+	if x != nil {
+		return x.Rest
+	}
+	return nil
+}
+
+// DataSharedSpace is a block or an inode that is freed only with all that refers to it.
+type DataSharedSpace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Part          float64                `protobuf:"fixed64,3,opt,name=part,proto3" json:"part,omitempty"` // of its references that the page has
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSharedSpace) Reset() {
+	*x = DataSharedSpace{}
+	mi := &file_data_service_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSharedSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSharedSpace) ProtoMessage() {}
+
+func (x *DataSharedSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSharedSpace.ProtoReflect.Descriptor instead.
+func (*DataSharedSpace) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *DataSharedSpace) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *DataSharedSpace) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataSharedSpace) GetPart() float64 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+type DataWrittenRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`           // a version of the file
+	UpTo          uint64                 `protobuf:"varint,4,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"` // a later one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataWrittenRequest) Reset() {
+	*x = DataWrittenRequest{}
+	mi := &file_data_service_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataWrittenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataWrittenRequest) ProtoMessage() {}
+
+func (x *DataWrittenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataWrittenRequest.ProtoReflect.Descriptor instead.
+func (*DataWrittenRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *DataWrittenRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataWrittenRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataWrittenRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *DataWrittenRequest) GetUpTo() uint64 {
+	if x != nil {
+		return x.UpTo
+	}
+	return 0
+}
+
+type DataWrittenReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"` // if not, the leader does not remember all of those versions
+	Ranges        []*DataRange           `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataWrittenReply) Reset() {
+	*x = DataWrittenReply{}
+	mi := &file_data_service_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataWrittenReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataWrittenReply) ProtoMessage() {}
+
+func (x *DataWrittenReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataWrittenReply.ProtoReflect.Descriptor instead.
+func (*DataWrittenReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *DataWrittenReply) GetKnown() bool {
+	if x != nil {
+		return x.Known
+	}
+	return false
+}
+
+func (x *DataWrittenReply) GetRanges() []*DataRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+type DataRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          int64                  `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            int64                  `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"` // exclusive
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRange) Reset() {
+	*x = DataRange{}
+	mi := &file_data_service_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRange) ProtoMessage() {}
+
+func (x *DataRange) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRange.ProtoReflect.Descriptor instead.
+func (*DataRange) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *DataRange) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *DataRange) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
 type DataTallyReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Files         int64                  `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`
@@ -3122,15 +3440,16 @@ type DataTallyReply struct {
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Unlisted      int64                  `protobuf:"varint,5,opt,name=unlisted,proto3" json:"unlisted,omitempty"`
-	Linked        []*DataLinked          `protobuf:"bytes,6,rep,name=linked,proto3" json:"linked,omitempty"` // not in the sums
-	Rest          []*DataStop            `protobuf:"bytes,7,rep,name=rest,proto3" json:"rest,omitempty"`     // takes the place of the request's stops
+	Linked        []*DataLinked          `protobuf:"bytes,6,rep,name=linked,proto3" json:"linked,omitempty"`                            // not in the sums
+	Rest          []*DataStop            `protobuf:"bytes,7,rep,name=rest,proto3" json:"rest,omitempty"`                                // takes the place of the request's stops
+	QuotaDepth    uint32                 `protobuf:"varint,8,opt,name=quota_depth,json=quotaDepth,proto3" json:"quota_depth,omitempty"` // the most quotas that hold in a directory of the page which has one of its own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3142,7 +3461,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3155,7 +3474,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -3207,6 +3526,13 @@ func (x *DataTallyReply) GetRest() []*DataStop {
 	return nil
 }
 
+func (x *DataTallyReply) GetQuotaDepth() uint32 {
+	if x != nil {
+		return x.QuotaDepth
+	}
+	return 0
+}
+
 type DataPathRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3218,7 +3544,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3556,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3569,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -3277,7 +3603,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3615,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3628,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -3342,7 +3668,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3680,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3693,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -3481,7 +3807,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3819,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3832,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3558,7 +3884,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3896,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3909,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -3635,7 +3961,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3973,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3986,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3721,7 +4047,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +4059,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +4072,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3824,7 +4150,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4162,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4175,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3940,7 +4266,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4278,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4291,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -4001,7 +4327,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4339,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4352,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -4074,13 +4400,14 @@ type DataCommitRequest struct {
 	SetAtime      *int64                 `protobuf:"fixed64,13,opt,name=set_atime,json=setAtime,proto3,oneof" json:"set_atime,omitempty"`
 	IfVersion     uint64                 `protobuf:"varint,14,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"` // with if_ctime, file.Commit.IfUnchanged; 0: no condition
 	IfCtime       int64                  `protobuf:"fixed64,15,opt,name=if_ctime,json=ifCtime,proto3" json:"if_ctime,omitempty"`
+	KeepSize      bool                   `protobuf:"varint,16,opt,name=keep_size,json=keepSize,proto3" json:"keep_size,omitempty"` // file.Commit.KeepSize
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4092,7 +4419,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4105,7 +4432,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4213,6 +4540,13 @@ func (x *DataCommitRequest) GetIfCtime() int64 {
 	return 0
 }
 
+func (x *DataCommitRequest) GetKeepSize() bool {
+	if x != nil {
+		return x.KeepSize
+	}
+	return false
+}
+
 type DataAppendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -4228,7 +4562,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4240,7 +4574,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4253,7 +4587,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4324,7 +4658,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4670,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4683,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4441,7 +4775,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4787,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4800,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4506,7 +4840,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4852,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4865,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4551,7 +4885,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4563,7 +4897,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4576,7 +4910,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4605,7 +4939,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4951,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4964,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4671,7 +5005,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4683,7 +5017,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4696,7 +5030,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -4723,7 +5057,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +5069,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +5082,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -4776,7 +5110,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +5122,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +5135,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4835,7 +5169,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4847,7 +5181,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4860,7 +5194,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4886,7 +5220,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5232,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5245,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4931,7 +5265,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5277,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5290,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4983,7 +5317,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5329,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5342,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -5033,7 +5367,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5045,7 +5379,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5058,7 +5392,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 type DataCareRequest struct {
@@ -5071,7 +5405,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5083,7 +5417,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5096,7 +5430,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5142,7 +5476,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5154,7 +5488,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5167,7 +5501,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5329,7 +5663,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5341,7 +5675,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5354,7 +5688,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5400,7 +5734,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5746,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5759,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5490,7 +5824,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5836,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5849,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5564,7 +5898,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5910,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5923,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5625,7 +5959,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5971,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5984,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5699,7 +6033,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +6045,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +6058,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5816,7 +6150,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5828,7 +6162,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5841,7 +6175,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5936,7 +6270,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5948,7 +6282,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5961,7 +6295,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6030,7 +6364,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6042,7 +6376,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6055,7 +6389,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6132,7 +6466,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6144,7 +6478,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6157,7 +6491,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6191,7 +6525,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6203,7 +6537,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6216,7 +6550,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6245,7 +6579,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6591,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6604,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6318,7 +6652,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6330,7 +6664,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6343,7 +6677,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6418,7 +6752,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6430,7 +6764,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6443,7 +6777,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6470,7 +6804,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6482,7 +6816,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6495,7 +6829,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6564,7 +6898,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6910,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6589,7 +6923,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6616,7 +6950,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6628,7 +6962,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6641,7 +6975,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6666,7 +7000,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6678,7 +7012,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6691,7 +7025,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 type BlockSyncRequest struct {
@@ -6703,7 +7037,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6715,7 +7049,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6728,7 +7062,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6746,7 +7080,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6758,7 +7092,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6771,7 +7105,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 type BlockSpaceRequest struct {
@@ -6783,7 +7117,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6795,7 +7129,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6808,7 +7142,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6830,7 +7164,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6842,7 +7176,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6855,7 +7189,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6896,7 +7230,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6908,7 +7242,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6921,7 +7255,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6947,7 +7281,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6959,7 +7293,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6972,7 +7306,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6992,7 +7326,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +7338,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +7351,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7046,7 +7380,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7392,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7405,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -7111,7 +7445,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7123,7 +7457,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7136,7 +7470,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7156,7 +7490,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7502,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7515,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -7208,7 +7542,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7220,7 +7554,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7233,7 +7567,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7259,7 +7593,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7605,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7618,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7305,7 +7639,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7317,7 +7651,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7330,7 +7664,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7364,7 +7698,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7376,7 +7710,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7389,7 +7723,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7415,7 +7749,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7427,7 +7761,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7440,7 +7774,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7459,7 +7793,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7471,7 +7805,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7484,7 +7818,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7495,22 +7829,25 @@ func (x *BlockCollectReply) GetDeleted() int64 {
 }
 
 type DataPermitRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
-	Below         []byte                 `protobuf:"bytes,3,opt,name=below,proto3" json:"below,omitempty"` // the path from ino down, when another group asks
-	Access        uint32                 `protobuf:"varint,4,opt,name=access,proto3" json:"access,omitempty"`
-	Subtree       bool                   `protobuf:"varint,5,opt,name=subtree,proto3" json:"subtree,omitempty"`
-	Block         []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
-	FileOff       int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
-	Snapshot      uint64                 `protobuf:"varint,45,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Header  *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ino     uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Below   []byte                 `protobuf:"bytes,3,opt,name=below,proto3" json:"below,omitempty"` // the path from ino down, when another group asks
+	Access  uint32                 `protobuf:"varint,4,opt,name=access,proto3" json:"access,omitempty"`
+	Subtree bool                   `protobuf:"varint,5,opt,name=subtree,proto3" json:"subtree,omitempty"`
+	Block   []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
+	FileOff int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	// The extent at file_off must cover these bytes of the block, as far as the block has them.
+	BlockOff      int64  `protobuf:"varint,8,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	BlockLen      uint32 `protobuf:"varint,9,opt,name=block_len,json=blockLen,proto3" json:"block_len,omitempty"`
+	Snapshot      uint64 `protobuf:"varint,45,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // 0: the live file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7859,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7872,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -7587,6 +7924,20 @@ func (x *DataPermitRequest) GetFileOff() int64 {
 	return 0
 }
 
+func (x *DataPermitRequest) GetBlockOff() int64 {
+	if x != nil {
+		return x.BlockOff
+	}
+	return 0
+}
+
+func (x *DataPermitRequest) GetBlockLen() uint32 {
+	if x != nil {
+		return x.BlockLen
+	}
+	return 0
+}
+
 func (x *DataPermitRequest) GetSnapshot() uint64 {
 	if x != nil {
 		return x.Snapshot
@@ -7603,7 +7954,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7615,7 +7966,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7628,7 +7979,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -7647,7 +7998,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7659,7 +8010,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7672,7 +8023,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -7844,7 +8195,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x10DataSpaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05slots\x18\x02 \x01(\bR\x05slots\x12\x1b\n" +
-	"\twant_room\x18< \x01(\bR\bwantRoom\"\xe1\x02\n" +
+	"\twant_room\x18< \x01(\bR\bwantRoom\"\xb1\x03\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
@@ -7859,7 +8210,9 @@ const file_data_service_proto_rawDesc = "" +
 	" \x01(\x01R\x04load\x12\x1f\n" +
 	"\vplanner_off\x18\v \x01(\bR\n" +
 	"plannerOff\x12%\n" +
-	"\x0eemptying_trash\x18< \x01(\bR\remptyingTrash\"J\n" +
+	"\x0eemptying_trash\x18< \x01(\bR\remptyingTrash\x12!\n" +
+	"\ftrash_unused\x18= \x01(\bR\vtrashUnused\x12+\n" +
+	"\x11cluster_trashless\x18> \x01(\bR\x10clusterTrashless\"J\n" +
 	"\bDataSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
@@ -7919,13 +8272,33 @@ const file_data_service_proto_rawDesc = "" +
 	"\x10DataTallyRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05stops\x18\x02 \x03(\v2\x0f.dc.v1.DataStopR\x05stops\x12\x14\n" +
-	"\x05plain\x18\x03 \x01(\bR\x05plain\"^\n" +
+	"\x05plain\x18\x03 \x01(\bR\x05plain\"v\n" +
 	"\n" +
 	"DataLinked\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
 	"\x05names\x18\x02 \x01(\rR\x05names\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x12\n" +
-	"\x04size\x18\x04 \x01(\x03R\x04size\"\xd0\x01\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x16\n" +
+	"\x06quotas\x18\x05 \x03(\x04R\x06quotas\"\x81\x01\n" +
+	"\x14DataReclaimableReply\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12.\n" +
+	"\x06shared\x18\x02 \x03(\v2\x16.dc.v1.DataSharedSpaceR\x06shared\x12#\n" +
+	"\x04rest\x18\x03 \x03(\v2\x0f.dc.v1.DataStopR\x04rest\"M\n" +
+	"\x0fDataSharedSpace\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\x01R\x04part\"x\n" +
+	"\x12DataWrittenRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x13\n" +
+	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\"R\n" +
+	"\x10DataWrittenReply\x12\x14\n" +
+	"\x05known\x18\x01 \x01(\bR\x05known\x12(\n" +
+	"\x06ranges\x18\x02 \x03(\v2\x10.dc.v1.DataRangeR\x06ranges\"/\n" +
+	"\tDataRange\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x03R\x02to\"\xf1\x01\n" +
 	"\x0eDataTallyReply\x12\x14\n" +
 	"\x05files\x18\x01 \x01(\x03R\x05files\x12\x12\n" +
 	"\x04dirs\x18\x02 \x01(\x03R\x04dirs\x12\x14\n" +
@@ -7933,7 +8306,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x1a\n" +
 	"\bunlisted\x18\x05 \x01(\x03R\bunlisted\x12)\n" +
 	"\x06linked\x18\x06 \x03(\v2\x11.dc.v1.DataLinkedR\x06linked\x12#\n" +
-	"\x04rest\x18\a \x03(\v2\x0f.dc.v1.DataStopR\x04rest\"`\n" +
+	"\x04rest\x18\a \x03(\v2\x0f.dc.v1.DataStopR\x04rest\x12\x1f\n" +
+	"\vquota_depth\x18\b \x01(\rR\n" +
+	"quotaDepth\"`\n" +
 	"\x0fDataPathRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -8015,7 +8390,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xec\x03\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\x89\x04\n" +
 	"\x11DataCommitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12+\n" +
@@ -8035,7 +8410,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\tset_atime\x18\r \x01(\x10H\x01R\bsetAtime\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"if_version\x18\x0e \x01(\x04R\tifVersion\x12\x19\n" +
-	"\bif_ctime\x18\x0f \x01(\x10R\aifCtimeB\f\n" +
+	"\bif_ctime\x18\x0f \x01(\x10R\aifCtime\x12\x1b\n" +
+	"\tkeep_size\x18\x10 \x01(\bR\bkeepSizeB\f\n" +
 	"\n" +
 	"_set_mtimeB\f\n" +
 	"\n" +
@@ -8287,7 +8663,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13BlockCollectRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"-\n" +
 	"\x11BlockCollectReply\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xe1\x01\n" +
+	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\x9b\x02\n" +
 	"\x11DataPermitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -8295,7 +8671,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06access\x18\x04 \x01(\rR\x06access\x12\x18\n" +
 	"\asubtree\x18\x05 \x01(\bR\asubtree\x12\x14\n" +
 	"\x05block\x18\x06 \x01(\fR\x05block\x12\x19\n" +
-	"\bfile_off\x18\a \x01(\x03R\afileOff\x12\x1a\n" +
+	"\bfile_off\x18\a \x01(\x03R\afileOff\x12\x1b\n" +
+	"\tblock_off\x18\b \x01(\x03R\bblockOff\x12\x1b\n" +
+	"\tblock_len\x18\t \x01(\rR\bblockLen\x12\x1a\n" +
 	"\bsnapshot\x18- \x01(\x04R\bsnapshot\"%\n" +
 	"\x0fDataPermitReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\",\n" +
@@ -8309,14 +8687,16 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xd9\x1b\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xdd\x1c\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
 	"\x04Open\x12\x16.dc.v1.DataOpenRequest\x1a\x17.dc.v1.DataContentReply\x12=\n" +
 	"\aContent\x12\x19.dc.v1.DataContentRequest\x1a\x17.dc.v1.DataContentReply\x124\n" +
 	"\x04List\x12\x16.dc.v1.DataListRequest\x1a\x14.dc.v1.DataListReply\x127\n" +
-	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12=\n" +
+	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12C\n" +
+	"\vReclaimable\x12\x17.dc.v1.DataTallyRequest\x1a\x1b.dc.v1.DataReclaimableReply\x12=\n" +
+	"\aWritten\x12\x19.dc.v1.DataWrittenRequest\x1a\x17.dc.v1.DataWrittenReply\x12=\n" +
 	"\aChanges\x12\x19.dc.v1.DataChangesRequest\x1a\x17.dc.v1.DataChangesReply\x12<\n" +
 	"\aLineage\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12<\n" +
 	"\bReadlink\x12\x16.dc.v1.DataStatRequest\x1a\x18.dc.v1.DataReadlinkReply\x12:\n" +
@@ -8397,7 +8777,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 114)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -8444,110 +8824,115 @@ var file_data_service_proto_goTypes = []any{
 	(*DataStop)(nil),                  // 42: dc.v1.DataStop
 	(*DataTallyRequest)(nil),          // 43: dc.v1.DataTallyRequest
 	(*DataLinked)(nil),                // 44: dc.v1.DataLinked
-	(*DataTallyReply)(nil),            // 45: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),           // 46: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),             // 47: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),           // 48: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),           // 49: dc.v1.DataLinkRequest
-	(*DataDiscard)(nil),               // 50: dc.v1.DataDiscard
-	(*DataUnlinkRequest)(nil),         // 51: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 52: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 53: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 54: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 55: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 56: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 57: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 58: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 59: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 60: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 61: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 62: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 63: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 64: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 65: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 66: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 67: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 68: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 69: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 70: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 71: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 72: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 73: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 74: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 75: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 76: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 77: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 78: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 79: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 80: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 81: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 82: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 83: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 84: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 85: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 86: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 87: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 88: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 89: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 90: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 91: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 92: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 93: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 94: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 95: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 96: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 97: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 98: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 99: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 100: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 101: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 102: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 103: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 104: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 105: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 106: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 107: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 108: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 109: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 110: dc.v1.DataSettings
-	(*Header)(nil),                    // 111: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 112: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 113: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 114: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 115: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 116: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 117: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 118: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 119: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 120: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 121: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 122: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 123: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 124: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 125: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 126: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 127: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 128: dc.v1.DataWriteBackReply
+	(*DataReclaimableReply)(nil),      // 45: dc.v1.DataReclaimableReply
+	(*DataSharedSpace)(nil),           // 46: dc.v1.DataSharedSpace
+	(*DataWrittenRequest)(nil),        // 47: dc.v1.DataWrittenRequest
+	(*DataWrittenReply)(nil),          // 48: dc.v1.DataWrittenReply
+	(*DataRange)(nil),                 // 49: dc.v1.DataRange
+	(*DataTallyReply)(nil),            // 50: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),           // 51: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),             // 52: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),           // 53: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),           // 54: dc.v1.DataLinkRequest
+	(*DataDiscard)(nil),               // 55: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 56: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 57: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 58: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 59: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 60: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 61: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 62: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 63: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 64: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 65: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 66: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 67: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 68: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 69: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 70: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 71: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 72: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 73: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 74: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 75: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 76: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 77: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 78: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 79: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 80: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 81: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 82: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 83: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 84: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 85: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 86: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 87: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 88: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 89: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 90: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 91: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 92: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 93: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 94: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 95: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 96: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 97: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 98: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 99: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 100: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 101: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 102: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 103: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 104: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 105: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 106: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 107: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 108: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 109: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 110: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 111: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 112: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 113: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 114: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 115: dc.v1.DataSettings
+	(*Header)(nil),                    // 116: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 117: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 118: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 119: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 120: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 121: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 122: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 123: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 124: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 125: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 126: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 127: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 128: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 129: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 130: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 131: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 132: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 133: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	110, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	115, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	111, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	116, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	111, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	111, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	116, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	116, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	111, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	111, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	111, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	111, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	116, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	116, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	116, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	116, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	111, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	116, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -8555,217 +8940,225 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	111, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	111, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	111, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	116, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	116, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	116, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	111, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	116, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	111, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	111, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	111, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	111, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	111, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	111, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	116, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	116, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	116, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	116, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	116, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	116, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	44,  // 39: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	42,  // 40: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	111, // 41: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	111, // 42: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	111, // 43: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	111, // 44: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	50,  // 45: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	111, // 46: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	50,  // 47: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	111, // 48: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	111, // 49: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	54,  // 50: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	55,  // 51: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	111, // 52: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	54,  // 53: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	111, // 54: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	111, // 55: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	111, // 56: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	111, // 57: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	111, // 58: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	67,  // 59: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	111, // 60: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	69,  // 61: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	111, // 62: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	73,  // 63: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	74,  // 64: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	33,  // 65: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	111, // 66: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	77,  // 67: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	111, // 68: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 69: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	78,  // 70: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	78,  // 71: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	78,  // 72: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	111, // 73: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	78,  // 74: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	111, // 75: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	78,  // 76: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	78,  // 77: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	111, // 78: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	111, // 79: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	111, // 80: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	111, // 81: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	111, // 82: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	111, // 83: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	111, // 84: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	98,  // 85: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	100, // 86: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	111, // 87: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	111, // 88: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	111, // 89: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	111, // 90: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 91: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 92: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 93: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 94: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 95: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	43,  // 96: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	112, // 97: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 98: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 99: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 100: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 101: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 102: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	48,  // 103: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	49,  // 104: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	51,  // 105: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	51,  // 106: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	52,  // 107: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	53,  // 108: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	56,  // 109: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	57,  // 110: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	58,  // 111: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	113, // 112: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 113: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 114: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	59,  // 115: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	61,  // 116: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	63,  // 117: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	65,  // 118: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	68,  // 119: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	71,  // 120: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 121: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 122: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 123: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	75,  // 124: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	79,  // 125: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	79,  // 126: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	79,  // 127: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	81,  // 128: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	83,  // 129: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 130: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 131: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 132: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 133: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 134: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 135: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	46,  // 136: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	107, // 137: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 138: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	114, // 139: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	114, // 140: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	114, // 141: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	115, // 142: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	116, // 143: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	117, // 144: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 145: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	118, // 146: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	119, // 147: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	120, // 148: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	85,  // 149: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	85,  // 150: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	87,  // 151: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	87,  // 152: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	89,  // 153: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	91,  // 154: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	93,  // 155: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	95,  // 156: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	97,  // 157: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	101, // 158: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	103, // 159: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	105, // 160: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 161: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 162: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 163: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 164: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 165: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	45,  // 166: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	121, // 167: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	109, // 168: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 169: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 170: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 171: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 172: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 173: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 174: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 175: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 176: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 177: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 178: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 179: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 180: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 181: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	122, // 182: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 183: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 184: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	60,  // 185: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	62,  // 186: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	64,  // 187: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	66,  // 188: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	70,  // 189: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	72,  // 190: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 191: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 192: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 193: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	76,  // 194: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	80,  // 195: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	80,  // 196: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	80,  // 197: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	82,  // 198: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	84,  // 199: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 200: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 201: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 202: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 203: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 204: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 205: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	47,  // 206: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	108, // 207: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	109, // 208: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	123, // 209: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	123, // 210: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	123, // 211: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 212: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	124, // 213: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 214: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	125, // 215: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	126, // 216: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	127, // 217: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	128, // 218: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	86,  // 219: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	86,  // 220: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	88,  // 221: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	88,  // 222: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	90,  // 223: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	92,  // 224: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	94,  // 225: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	96,  // 226: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	99,  // 227: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	102, // 228: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	104, // 229: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	106, // 230: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	161, // [161:231] is the sub-list for method output_type
-	91,  // [91:161] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	46,  // 39: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
+	42,  // 40: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
+	116, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	49,  // 42: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
+	44,  // 43: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	42,  // 44: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	116, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	116, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	116, // 47: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	116, // 48: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	55,  // 49: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	116, // 50: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	55,  // 51: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	116, // 52: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	116, // 53: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	59,  // 54: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	60,  // 55: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	116, // 56: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	59,  // 57: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	116, // 58: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	116, // 59: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	116, // 60: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	116, // 61: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	116, // 62: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	72,  // 63: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	116, // 64: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	74,  // 65: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	116, // 66: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	78,  // 67: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	79,  // 68: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	33,  // 69: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	116, // 70: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	82,  // 71: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	116, // 72: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 73: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	83,  // 74: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	83,  // 75: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	83,  // 76: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	116, // 77: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	83,  // 78: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	116, // 79: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	83,  // 80: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	83,  // 81: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	116, // 82: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	116, // 83: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	116, // 84: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	116, // 85: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	116, // 86: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	116, // 87: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	116, // 88: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	103, // 89: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	105, // 90: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	116, // 91: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	116, // 92: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	116, // 93: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	116, // 94: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 95: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 96: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 97: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 98: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 99: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 100: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	43,  // 101: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	47,  // 102: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	117, // 103: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 104: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 105: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 106: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 107: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 108: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	53,  // 109: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	54,  // 110: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	56,  // 111: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	56,  // 112: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	57,  // 113: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	58,  // 114: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	61,  // 115: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	62,  // 116: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	63,  // 117: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	118, // 118: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 119: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 120: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	64,  // 121: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	66,  // 122: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	68,  // 123: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	70,  // 124: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	73,  // 125: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	76,  // 126: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 127: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 128: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 129: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	80,  // 130: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	84,  // 131: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	84,  // 132: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	84,  // 133: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	86,  // 134: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	88,  // 135: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 136: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 137: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 138: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 139: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 140: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 141: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	51,  // 142: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	112, // 143: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 144: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	119, // 145: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	119, // 146: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	119, // 147: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	120, // 148: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	121, // 149: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	122, // 150: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 151: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	123, // 152: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	124, // 153: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	125, // 154: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	90,  // 155: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	90,  // 156: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	92,  // 157: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	92,  // 158: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	94,  // 159: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	96,  // 160: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	98,  // 161: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	100, // 162: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	102, // 163: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	106, // 164: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	108, // 165: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	110, // 166: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 167: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 168: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 169: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 170: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 171: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	50,  // 172: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	45,  // 173: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	48,  // 174: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	126, // 175: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	114, // 176: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 177: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 178: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 179: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 180: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 181: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 182: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 183: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 184: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 185: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 186: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 187: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 188: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 189: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	127, // 190: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 191: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 192: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	65,  // 193: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	67,  // 194: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	69,  // 195: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	71,  // 196: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	75,  // 197: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	77,  // 198: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 199: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 200: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 201: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	81,  // 202: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	85,  // 203: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	85,  // 204: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	85,  // 205: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	87,  // 206: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	89,  // 207: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 208: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 209: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 210: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 211: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 212: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 213: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	52,  // 214: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	113, // 215: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	114, // 216: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	128, // 217: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	128, // 218: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	128, // 219: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 220: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	129, // 221: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 222: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	130, // 223: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	131, // 224: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	132, // 225: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	133, // 226: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	91,  // 227: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	91,  // 228: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	93,  // 229: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	93,  // 230: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	95,  // 231: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	97,  // 232: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	99,  // 233: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	101, // 234: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	104, // 235: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	107, // 236: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	109, // 237: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	111, // 238: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	167, // [167:239] is the sub-list for method output_type
+	95,  // [95:167] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8780,16 +9173,16 @@ func file_data_service_proto_init() {
 	file_data_writeback_proto_init()
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[47].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[55].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[57].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[60].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   109,
+			NumMessages:   114,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -28,6 +28,8 @@ const (
 	Data_Content_FullMethodName        = "/dc.v1.Data/Content"
 	Data_List_FullMethodName           = "/dc.v1.Data/List"
 	Data_Tally_FullMethodName          = "/dc.v1.Data/Tally"
+	Data_Reclaimable_FullMethodName    = "/dc.v1.Data/Reclaimable"
+	Data_Written_FullMethodName        = "/dc.v1.Data/Written"
 	Data_Changes_FullMethodName        = "/dc.v1.Data/Changes"
 	Data_Lineage_FullMethodName        = "/dc.v1.Data/Lineage"
 	Data_Readlink_FullMethodName       = "/dc.v1.Data/Readlink"
@@ -93,6 +95,10 @@ type DataClient interface {
 	List(ctx context.Context, in *DataListRequest, opts ...grpc.CallOption) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataTallyReply, error)
+	// Reclaimable is Tally for the space that deleting a tree would free. Only daemons of members may ask. Since 0.13.
+	Reclaimable(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataReclaimableReply, error)
+	// Written tells which bytes of a file were changed between two versions. Since 0.13.
+	Written(ctx context.Context, in *DataWrittenRequest, opts ...grpc.CallOption) (*DataWrittenReply, error)
 	// Changes gives the group's next changes below a directory. Since 0.12.
 	Changes(ctx context.Context, in *DataChangesRequest, opts ...grpc.CallOption) (*DataChangesReply, error)
 	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
@@ -246,6 +252,26 @@ func (c *dataClient) Tally(ctx context.Context, in *DataTallyRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataTallyReply)
 	err := c.cc.Invoke(ctx, Data_Tally_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Reclaimable(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataReclaimableReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataReclaimableReply)
+	err := c.cc.Invoke(ctx, Data_Reclaimable_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Written(ctx context.Context, in *DataWrittenRequest, opts ...grpc.CallOption) (*DataWrittenReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataWrittenReply)
+	err := c.cc.Invoke(ctx, Data_Written_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -786,6 +812,10 @@ type DataServer interface {
 	List(context.Context, *DataListRequest) (*DataListReply, error)
 	// Tally counts a page of a tree. Since 0.11.
 	Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error)
+	// Reclaimable is Tally for the space that deleting a tree would free. Only daemons of members may ask. Since 0.13.
+	Reclaimable(context.Context, *DataTallyRequest) (*DataReclaimableReply, error)
+	// Written tells which bytes of a file were changed between two versions. Since 0.13.
+	Written(context.Context, *DataWrittenRequest) (*DataWrittenReply, error)
 	// Changes gives the group's next changes below a directory. Since 0.12.
 	Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error)
 	// Lineage is Ancestors for the paths of changes: it recalls nothing, and a removed tree has no parent. Since 0.12.
@@ -902,6 +932,12 @@ func (UnimplementedDataServer) List(context.Context, *DataListRequest) (*DataLis
 }
 func (UnimplementedDataServer) Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Tally not implemented")
+}
+func (UnimplementedDataServer) Reclaimable(context.Context, *DataTallyRequest) (*DataReclaimableReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reclaimable not implemented")
+}
+func (UnimplementedDataServer) Written(context.Context, *DataWrittenRequest) (*DataWrittenReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Written not implemented")
 }
 func (UnimplementedDataServer) Changes(context.Context, *DataChangesRequest) (*DataChangesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
@@ -1184,6 +1220,42 @@ func _Data_Tally_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Tally(ctx, req.(*DataTallyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Reclaimable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataTallyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Reclaimable(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Reclaimable_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Reclaimable(ctx, req.(*DataTallyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Written_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataWrittenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Written(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Written_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Written(ctx, req.(*DataWrittenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2143,6 +2215,14 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Tally",
 			Handler:    _Data_Tally_Handler,
+		},
+		{
+			MethodName: "Reclaimable",
+			Handler:    _Data_Reclaimable_Handler,
+		},
+		{
+			MethodName: "Written",
+			Handler:    _Data_Written_Handler,
 		},
 		{
 			MethodName: "Changes",

@@ -79,7 +79,7 @@ func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataCloneTree_Step.Descriptor instead.
 func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40, 0}
+	return file_data_proto_rawDescGZIP(), []int{41, 0}
 }
 
 type DataLeave_Step int32
@@ -137,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55, 0}
+	return file_data_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type DataArrive_Step int32
@@ -189,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56, 0}
+	return file_data_proto_rawDescGZIP(), []int{57, 0}
 }
 
 type DataCommand struct {
@@ -204,6 +204,8 @@ type DataCommand struct {
 	// Version 5: what other groups have lent for this command, and the round of this group in which they were asked.
 	Loans []*DataLoan `protobuf:"bytes,5,rep,name=loans,proto3" json:"loans,omitempty"`
 	Round uint64      `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
+	// The gate of 0.13 was open: what leaves a trash, or goes to lost+found, gets the layout of its new place.
+	Format_013 bool `protobuf:"varint,7,opt,name=format_013,json=format013,proto3" json:"format_013,omitempty"`
 	// Version 8, of an unlink or a rename: where the name goes. In a batch, new directories are numbered from trash_seq.
 	Discard  *DataDiscard `protobuf:"bytes,63,opt,name=discard,proto3" json:"discard,omitempty"`
 	TrashSeq uint64       `protobuf:"varint,64,opt,name=trash_seq,json=trashSeq,proto3" json:"trash_seq,omitempty"`
@@ -246,6 +248,7 @@ type DataCommand struct {
 	//	*DataCommand_Delegate
 	//	*DataCommand_Batch
 	//	*DataCommand_Undelegate
+	//	*DataCommand_TrashUse
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -321,6 +324,13 @@ func (x *DataCommand) GetRound() uint64 {
 		return x.Round
 	}
 	return 0
+}
+
+func (x *DataCommand) GetFormat_013() bool {
+	if x != nil {
+		return x.Format_013
+	}
+	return false
 }
 
 func (x *DataCommand) GetDiscard() *DataDiscard {
@@ -677,6 +687,15 @@ func (x *DataCommand) GetUndelegate() *DataUndelegate {
 	return nil
 }
 
+func (x *DataCommand) GetTrashUse() *DataTrashUse {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_TrashUse); ok {
+			return x.TrashUse
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -831,6 +850,10 @@ type DataCommand_Undelegate struct {
 	Undelegate *DataUndelegate `protobuf:"bytes,103,opt,name=undelegate,proto3,oneof"`
 }
 
+type DataCommand_TrashUse struct {
+	TrashUse *DataTrashUse `protobuf:"bytes,65,opt,name=trash_use,json=trashUse,proto3,oneof"` // format 0.13
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -904,6 +927,8 @@ func (*DataCommand_Delegate) isDataCommand_Op() {}
 func (*DataCommand_Batch) isDataCommand_Op() {}
 
 func (*DataCommand_Undelegate) isDataCommand_Op() {}
+
+func (*DataCommand_TrashUse) isDataCommand_Op() {}
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
@@ -2141,6 +2166,51 @@ func (x *DataDiscard) GetRestoring() bool {
 	return false
 }
 
+// DataTrashUse tells a group that the cluster may have a trash, or that it has never had one. The first is final.
+type DataTrashUse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Used          bool                   `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataTrashUse) Reset() {
+	*x = DataTrashUse{}
+	mi := &file_data_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataTrashUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataTrashUse) ProtoMessage() {}
+
+func (x *DataTrashUse) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataTrashUse.ProtoReflect.Descriptor instead.
+func (*DataTrashUse) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DataTrashUse) GetUsed() bool {
+	if x != nil {
+		return x.Used
+	}
+	return false
+}
+
 // DataExpire deletes an entry of a trash, if it is still of that inode and time, and an abandoned trash that is empty.
 type DataExpire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2154,7 +2224,7 @@ type DataExpire struct {
 
 func (x *DataExpire) Reset() {
 	*x = DataExpire{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2236,7 @@ func (x *DataExpire) String() string {
 func (*DataExpire) ProtoMessage() {}
 
 func (x *DataExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2249,7 @@ func (x *DataExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExpire.ProtoReflect.Descriptor instead.
 func (*DataExpire) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataExpire) GetTrash() uint64 {
@@ -2223,7 +2293,7 @@ type DataOpenEntry struct {
 
 func (x *DataOpenEntry) Reset() {
 	*x = DataOpenEntry{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2305,7 @@ func (x *DataOpenEntry) String() string {
 func (*DataOpenEntry) ProtoMessage() {}
 
 func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2318,7 @@ func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataOpenEntry.ProtoReflect.Descriptor instead.
 func (*DataOpenEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataOpenEntry) GetRemover() uint64 {
@@ -2292,7 +2362,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2374,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2387,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -2362,7 +2432,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2374,7 +2444,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2387,7 +2457,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -2449,7 +2519,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2531,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2544,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -2551,7 +2621,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2633,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2646,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -2612,7 +2682,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2694,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2707,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2681,13 +2751,14 @@ type DataCommit struct {
 	Size          int64                  `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`
 	Times         *DataTimes             `protobuf:"bytes,10,opt,name=times,proto3" json:"times,omitempty"`                                // version 7
 	IfUnchanged   *DataRevision          `protobuf:"bytes,11,opt,name=if_unchanged,json=ifUnchanged,proto3" json:"if_unchanged,omitempty"` // refused if the file's bytes may differ from those of this revision
+	KeepSize      bool                   `protobuf:"varint,12,opt,name=keep_size,json=keepSize,proto3" json:"keep_size,omitempty"`         // format 0.13: the pieces are zeros, and may lie beyond the end of the file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2770,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2783,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -2792,6 +2863,13 @@ func (x *DataCommit) GetIfUnchanged() *DataRevision {
 	return nil
 }
 
+func (x *DataCommit) GetKeepSize() bool {
+	if x != nil {
+		return x.KeepSize
+	}
+	return false
+}
+
 // DataRevision is file.Revision.
 type DataRevision struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2803,7 +2881,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2893,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2906,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -2856,7 +2934,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2946,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +2959,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -2910,7 +2988,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2922,7 +3000,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2935,7 +3013,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -2972,7 +3050,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3062,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3075,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -3047,7 +3125,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3137,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3150,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -3113,7 +3191,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3125,7 +3203,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3138,7 +3216,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -3165,7 +3243,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3255,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3268,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -3218,7 +3296,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3308,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3321,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -3305,7 +3383,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3395,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3408,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -3350,7 +3428,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3440,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3453,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -3404,7 +3482,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3416,7 +3494,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3429,7 +3507,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -3458,7 +3536,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3548,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3561,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -3531,7 +3609,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3621,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3634,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -3622,7 +3700,7 @@ type DataCloneTree struct {
 
 func (x *DataCloneTree) Reset() {
 	*x = DataCloneTree{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +3712,7 @@ func (x *DataCloneTree) String() string {
 func (*DataCloneTree) ProtoMessage() {}
 
 func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +3725,7 @@ func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
 func (*DataCloneTree) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataCloneTree) GetStep() DataCloneTree_Step {
@@ -3700,7 +3778,7 @@ type DataCloneEntry struct {
 
 func (x *DataCloneEntry) Reset() {
 	*x = DataCloneEntry{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3712,7 +3790,7 @@ func (x *DataCloneEntry) String() string {
 func (*DataCloneEntry) ProtoMessage() {}
 
 func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3725,7 +3803,7 @@ func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
 func (*DataCloneEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataCloneEntry) GetFrom() uint64 {
@@ -3774,7 +3852,7 @@ type DataCloneCursor struct {
 
 func (x *DataCloneCursor) Reset() {
 	*x = DataCloneCursor{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3864,7 @@ func (x *DataCloneCursor) String() string {
 func (*DataCloneCursor) ProtoMessage() {}
 
 func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3877,7 @@ func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
 func (*DataCloneCursor) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataCloneCursor) GetSnapshot() uint64 {
@@ -3825,7 +3903,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3837,7 +3915,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3850,7 +3928,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -3865,7 +3943,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +3955,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +3968,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -3928,7 +4006,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4018,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4031,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -4002,7 +4080,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4092,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4105,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -4060,7 +4138,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4150,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4163,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -4154,7 +4232,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4244,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4257,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -4249,7 +4327,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +4339,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +4352,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -4311,7 +4389,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4401,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4414,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -4378,7 +4456,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4468,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4481,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -4430,7 +4508,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4442,7 +4520,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4455,7 +4533,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -4482,7 +4560,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4572,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4585,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4578,7 +4656,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4668,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4681,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -4640,7 +4718,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4730,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4743,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -4713,7 +4791,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4725,7 +4803,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4738,7 +4816,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -4807,7 +4885,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4897,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4910,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataFence) GetLock() string {
@@ -4869,13 +4947,14 @@ type DataResult struct {
 	Delegation    *DataDelegation        `protobuf:"bytes,28,opt,name=delegation,proto3" json:"delegation,omitempty"`              // after a DataDelegate or a DataBatch
 	Delegated     []uint64               `protobuf:"varint,29,rep,packed,name=delegated,proto3" json:"delegated,omitempty"`        // the inodes of a DataDelegate that the delegation has
 	Failure       string                 `protobuf:"bytes,30,opt,name=failure,proto3" json:"failure,omitempty"`                    // why a batch stopped early
+	Groups        uint32                 `protobuf:"varint,31,opt,name=groups,proto3" json:"groups,omitempty"`                     // of a DataTrashUse: how many data groups there are, as far as this one knows
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4887,7 +4966,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4900,7 +4979,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -5022,6 +5101,13 @@ func (x *DataResult) GetFailure() string {
 	return ""
 }
 
+func (x *DataResult) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
 // DataInode is the stored inode.
 type DataInode struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -5073,7 +5159,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5171,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5184,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5402,7 +5488,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5500,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5513,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5476,7 +5562,7 @@ type DataQuotaNames struct {
 
 func (x *DataQuotaNames) Reset() {
 	*x = DataQuotaNames{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5574,7 @@ func (x *DataQuotaNames) String() string {
 func (*DataQuotaNames) ProtoMessage() {}
 
 func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5587,7 @@ func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
 func (*DataQuotaNames) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataQuotaNames) GetDir() uint64 {
@@ -5535,7 +5621,7 @@ type DataQuotaCount struct {
 
 func (x *DataQuotaCount) Reset() {
 	*x = DataQuotaCount{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5547,7 +5633,7 @@ func (x *DataQuotaCount) String() string {
 func (*DataQuotaCount) ProtoMessage() {}
 
 func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5560,7 +5646,7 @@ func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
 func (*DataQuotaCount) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataQuotaCount) GetFiles() int64 {
@@ -5624,7 +5710,7 @@ type DataQuotaRepair struct {
 
 func (x *DataQuotaRepair) Reset() {
 	*x = DataQuotaRepair{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5636,7 +5722,7 @@ func (x *DataQuotaRepair) String() string {
 func (*DataQuotaRepair) ProtoMessage() {}
 
 func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5649,7 +5735,7 @@ func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
 func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataQuotaRepair) GetSlot() uint32 {
@@ -5688,7 +5774,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5786,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5799,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -5770,7 +5856,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5782,7 +5868,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5795,7 +5881,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -5838,7 +5924,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5850,7 +5936,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5863,7 +5949,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{66}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -5904,7 +5990,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5916,7 +6002,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5929,7 +6015,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{67}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -5950,7 +6036,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6048,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6061,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{68}
+	return file_data_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -6004,14 +6090,16 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xc8\x12\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xa3\x13\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
 	"\x03now\x18\x03 \x01(\x10R\x03now\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\x06R\arequest\x12-\n" +
 	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x12\x14\n" +
-	"\x05round\x18\x06 \x01(\x04R\x05round\x124\n" +
+	"\x05round\x18\x06 \x01(\x04R\x05round\x12\x1d\n" +
+	"\n" +
+	"format_013\x18\a \x01(\bR\tformat013\x124\n" +
 	"\adiscard\x18? \x01(\v2\x1a.dc.command.v1.DataDiscardR\adiscard\x12\x1b\n" +
 	"\ttrash_seq\x18@ \x01(\x04R\btrashSeq\x12-\n" +
 	"\x04make\x18\n" +
@@ -6055,7 +6143,8 @@ const file_data_proto_rawDesc = "" +
 	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
 	"\n" +
 	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
-	"undelegateB\x04\n" +
+	"undelegate\x12:\n" +
+	"\ttrash_use\x18A \x01(\v2\x1b.dc.command.v1.DataTrashUseH\x00R\btrashUseB\x04\n" +
 	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
@@ -6161,7 +6250,9 @@ const file_data_proto_rawDesc = "" +
 	"\x05trash\x18\x02 \x01(\x04R\x05trash\x12\x18\n" +
 	"\aremover\x18\x03 \x01(\x06R\aremover\x12\x14\n" +
 	"\x05final\x18\x04 \x01(\bR\x05final\x12\x1c\n" +
-	"\trestoring\x18\x05 \x01(\bR\trestoring\"b\n" +
+	"\trestoring\x18\x05 \x01(\bR\trestoring\"\"\n" +
+	"\fDataTrashUse\x12\x12\n" +
+	"\x04used\x18\x01 \x01(\bR\x04used\"b\n" +
 	"\n" +
 	"DataExpire\x12\x14\n" +
 	"\x05trash\x18\x01 \x01(\x04R\x05trash\x12\x12\n" +
@@ -6211,7 +6302,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\x8e\x03\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xab\x03\n" +
 	"\n" +
 	"DataCommit\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x123\n" +
@@ -6227,7 +6318,8 @@ const file_data_proto_rawDesc = "" +
 	"\x04size\x18\t \x01(\x03R\x04size\x12.\n" +
 	"\x05times\x18\n" +
 	" \x01(\v2\x18.dc.command.v1.DataTimesR\x05times\x12>\n" +
-	"\fif_unchanged\x18\v \x01(\v2\x1b.dc.command.v1.DataRevisionR\vifUnchanged\">\n" +
+	"\fif_unchanged\x18\v \x01(\v2\x1b.dc.command.v1.DataRevisionR\vifUnchanged\x12\x1b\n" +
+	"\tkeep_size\x18\f \x01(\bR\bkeepSize\">\n" +
 	"\fDataRevision\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05ctime\x18\x02 \x01(\x10R\x05ctime\"F\n" +
@@ -6403,7 +6495,7 @@ const file_data_proto_rawDesc = "" +
 	"\tSTEP_DROP\x10\x03\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xb4\x04\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xcc\x04\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -6424,7 +6516,8 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
-	"\afailure\x18\x1e \x01(\tR\afailure\"\x8f\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\x12\x16\n" +
+	"\x06groups\x18\x1f \x01(\rR\x06groups\"\x8f\n" +
 	"\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -6543,7 +6636,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -6567,155 +6660,157 @@ var file_data_proto_goTypes = []any{
 	(*DataUnlink)(nil),           // 19: dc.command.v1.DataUnlink
 	(*DataPrune)(nil),            // 20: dc.command.v1.DataPrune
 	(*DataDiscard)(nil),          // 21: dc.command.v1.DataDiscard
-	(*DataExpire)(nil),           // 22: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),        // 23: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),             // 24: dc.command.v1.DataName
-	(*DataRename)(nil),           // 25: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),          // 26: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),         // 27: dc.command.v1.DataLocation
-	(*DataPiece)(nil),            // 28: dc.command.v1.DataPiece
-	(*DataCommit)(nil),           // 29: dc.command.v1.DataCommit
-	(*DataRevision)(nil),         // 30: dc.command.v1.DataRevision
-	(*DataTimes)(nil),            // 31: dc.command.v1.DataTimes
-	(*DataCompact)(nil),          // 32: dc.command.v1.DataCompact
-	(*DataAppend)(nil),           // 33: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),         // 34: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil),      // 35: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),            // 36: dc.command.v1.DataPurge
-	(*DataRepair)(nil),           // 37: dc.command.v1.DataRepair
-	(*DataForget)(nil),           // 38: dc.command.v1.DataForget
-	(*DataGarbage)(nil),          // 39: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),         // 40: dc.command.v1.DataRelocate
-	(*DataMove)(nil),             // 41: dc.command.v1.DataMove
-	(*DataClone)(nil),            // 42: dc.command.v1.DataClone
-	(*DataCloneTree)(nil),        // 43: dc.command.v1.DataCloneTree
-	(*DataCloneEntry)(nil),       // 44: dc.command.v1.DataCloneEntry
-	(*DataCloneCursor)(nil),      // 45: dc.command.v1.DataCloneCursor
-	(*DataLockEpoch)(nil),        // 46: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil),      // 47: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),           // 48: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),          // 49: dc.command.v1.DataPlanner
-	(*DataLend)(nil),             // 50: dc.command.v1.DataLend
-	(*DataLoan)(nil),             // 51: dc.command.v1.DataLoan
-	(*DataRow)(nil),              // 52: dc.command.v1.DataRow
-	(*DataSettle)(nil),           // 53: dc.command.v1.DataSettle
-	(*DataRecall)(nil),           // 54: dc.command.v1.DataRecall
-	(*DataSettled)(nil),          // 55: dc.command.v1.DataSettled
-	(*DataShare)(nil),            // 56: dc.command.v1.DataShare
-	(*DataPlace)(nil),            // 57: dc.command.v1.DataPlace
-	(*DataLeave)(nil),            // 58: dc.command.v1.DataLeave
-	(*DataArrive)(nil),           // 59: dc.command.v1.DataArrive
-	(*DataFence)(nil),            // 60: dc.command.v1.DataFence
-	(*DataResult)(nil),           // 61: dc.command.v1.DataResult
-	(*DataInode)(nil),            // 62: dc.command.v1.DataInode
-	(*DataDentry)(nil),           // 63: dc.command.v1.DataDentry
-	(*DataQuotaNames)(nil),       // 64: dc.command.v1.DataQuotaNames
-	(*DataQuotaCount)(nil),       // 65: dc.command.v1.DataQuotaCount
-	(*DataQuotaRepair)(nil),      // 66: dc.command.v1.DataQuotaRepair
-	(*DataRemoval)(nil),          // 67: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 68: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 69: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 70: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 71: dc.command.v1.DataUsage
-	(*DataCatalogStep)(nil),      // 72: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 73: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 74: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 75: dc.command.v1.DataDropVersions
+	(*DataTrashUse)(nil),         // 22: dc.command.v1.DataTrashUse
+	(*DataExpire)(nil),           // 23: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),        // 24: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),             // 25: dc.command.v1.DataName
+	(*DataRename)(nil),           // 26: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),          // 27: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),         // 28: dc.command.v1.DataLocation
+	(*DataPiece)(nil),            // 29: dc.command.v1.DataPiece
+	(*DataCommit)(nil),           // 30: dc.command.v1.DataCommit
+	(*DataRevision)(nil),         // 31: dc.command.v1.DataRevision
+	(*DataTimes)(nil),            // 32: dc.command.v1.DataTimes
+	(*DataCompact)(nil),          // 33: dc.command.v1.DataCompact
+	(*DataAppend)(nil),           // 34: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),         // 35: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),      // 36: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),            // 37: dc.command.v1.DataPurge
+	(*DataRepair)(nil),           // 38: dc.command.v1.DataRepair
+	(*DataForget)(nil),           // 39: dc.command.v1.DataForget
+	(*DataGarbage)(nil),          // 40: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),         // 41: dc.command.v1.DataRelocate
+	(*DataMove)(nil),             // 42: dc.command.v1.DataMove
+	(*DataClone)(nil),            // 43: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),        // 44: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),       // 45: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),      // 46: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),        // 47: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),      // 48: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),           // 49: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 50: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 51: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 52: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 53: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 54: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 55: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 56: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 57: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 58: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 59: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 60: dc.command.v1.DataArrive
+	(*DataFence)(nil),            // 61: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 62: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 63: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 64: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 65: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 66: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 67: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 68: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 69: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 70: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 71: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 72: dc.command.v1.DataUsage
+	(*DataCatalogStep)(nil),      // 73: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 74: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 75: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 76: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	51, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	52, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
 	21, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
 	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	18, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
 	19, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	25, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	26, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	29, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	33, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	34, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	35, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	36, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	38, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	40, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	42, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	46, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	47, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	26, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	27, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	30, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	34, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	35, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	36, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	37, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	39, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	41, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	43, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	47, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	48, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
 	20, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	37, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	48, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	50, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	53, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	54, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	55, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	58, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	59, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	49, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	32, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	22, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	38, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	49, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	51, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	54, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	55, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	56, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	59, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	60, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	50, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	33, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	23, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	72, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	73, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	74, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	75, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
-	43, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	73, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	74, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	75, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	76, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	44, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
 	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	4,  // 40: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	10, // 41: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	10, // 42: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	3,  // 43: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	52, // 44: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	67, // 45: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	24, // 46: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	27, // 47: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	28, // 48: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	31, // 49: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	30, // 50: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	27, // 51: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	28, // 52: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	27, // 53: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	71, // 54: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	71, // 55: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	66, // 56: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
-	39, // 57: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	41, // 58: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	30, // 59: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	30, // 60: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 61: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	44, // 62: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	52, // 63: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	52, // 64: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	51, // 65: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	57, // 66: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	58, // 67: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 68: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 69: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	52, // 70: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	27, // 71: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	60, // 72: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	62, // 73: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	51, // 74: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	24, // 75: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	67, // 76: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 77: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	23, // 78: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	45, // 79: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 80: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 81: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	64, // 82: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 83: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	65, // 84: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	65, // 85: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 86: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 87: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	22, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
+	4,  // 41: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	10, // 42: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	10, // 43: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 44: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	53, // 45: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	68, // 46: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	25, // 47: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	28, // 48: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	29, // 49: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	32, // 50: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	31, // 51: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	28, // 52: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	29, // 53: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	28, // 54: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	72, // 55: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	72, // 56: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	67, // 57: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	40, // 58: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	42, // 59: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	31, // 60: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	31, // 61: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 62: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	45, // 63: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	53, // 64: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	53, // 65: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	52, // 66: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	58, // 67: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	59, // 68: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 69: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 70: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	53, // 71: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	28, // 72: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	61, // 73: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	63, // 74: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	52, // 75: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	25, // 76: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	68, // 77: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 78: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	24, // 79: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	46, // 80: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 81: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 82: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	65, // 83: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 84: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	66, // 85: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	66, // 86: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 87: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 88: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	89, // [89:89] is the sub-list for method output_type
+	89, // [89:89] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -6762,20 +6857,21 @@ func file_data_proto_init() {
 		(*DataCommand_Delegate)(nil),
 		(*DataCommand_Batch)(nil),
 		(*DataCommand_Undelegate)(nil),
+		(*DataCommand_TrashUse)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
-	file_data_proto_msgTypes[23].OneofWrappers = []any{}
-	file_data_proto_msgTypes[28].OneofWrappers = []any{}
-	file_data_proto_msgTypes[47].OneofWrappers = []any{}
-	file_data_proto_msgTypes[59].OneofWrappers = []any{}
+	file_data_proto_msgTypes[24].OneofWrappers = []any{}
+	file_data_proto_msgTypes[29].OneofWrappers = []any{}
+	file_data_proto_msgTypes[48].OneofWrappers = []any{}
+	file_data_proto_msgTypes[60].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   69,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
