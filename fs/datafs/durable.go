@@ -97,17 +97,25 @@ func (n *inode) noteOthersLocked() file.Revision {
 // guardClone makes the source of c durable if its blocks will replace bytes of the target, whoever wrote them.
 // It makes c depend on what it has seen: the source as it was synced, or a target that has no such bytes.
 func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {
-	target, err := f.cfg.Service.Stat(ctx, c.To, 0)
-	if err != nil || pageStart(c.ToOff) >= target.Size {
-		c.IfTo = target.Revision()
-		return err
-	}
 	if c.From.Slot() != c.To.Slot() { // it is copied, as any write
 		return nil
 	}
-	source, err := f.cfg.Service.Stat(ctx, c.From, 0)
-	if c.IfFrom = source.Revision(); err != nil || !isFresh(source) {
+	target, err := f.cfg.Service.Stat(ctx, c.To, 0)
+	if err != nil {
 		return err
+	}
+	source, err := f.cfg.Service.Stat(ctx, c.From, 0)
+	switch {
+	case err != nil:
+		return err
+	case source.Layout.Replicas() == 1 && target.Layout.Replicas() > 1: // close promises two nodes
+		return dc.Errorf(dc.Unsupported, "clone", c.To.String(), "the source has one copy; copy the data instead")
+	case pageStart(c.ToOff) >= target.Size:
+		c.IfTo = target.Revision()
+		return nil
+	}
+	if c.IfFrom = source.Revision(); !isFresh(source) {
+		return nil
 	}
 	return f.cfg.Service.SyncBlocks(ctx, c.From, nil)
 }

@@ -10,7 +10,8 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// Fallocate implements fuse.RawFileSystem. Room is not reserved: allocating only extends the file. Holes can be made.
+// Fallocate implements fuse.RawFileSystem. Under a quota of bytes it fills holes, which reserves their room. Elsewhere
+// allocating only extends the file: no write can be promised room on the disks, since each makes a new block.
 func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
@@ -30,28 +31,35 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if off < 0 || end < off || end > file.MaxFileBytes {
 		return fuse.Status(unix.EFBIG)
 	}
-	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE == 0 { // the caller wants to know whether the bytes would fit
-		room, err := h.inode.reserveRange(ctx, off, end-off)
-		if room.release(); err != nil {
+	const keep, punchHole, zero = unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE
+	n, punches := h.inode, in.Mode == punchHole|keep
+	if !punches && in.Mode&^(keep|zero) != 0 {
+		return fuse.Status(unix.EOPNOTSUPP)
+	}
+	fills := !punches && n.hasByteQuota(ctx)
+	if fills {
+		room, err := n.reserveRange(ctx, off, end-off)
+		if err != nil {
 			return f.status(ctx, err)
 		}
+		defer room.release()
 	}
 	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
 		return f.status(ctx, err)
 	}
-	const keep, punchHole, zero = unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE
-	switch in.Mode {
-	case 0:
-		return f.status(ctx, h.inode.extend(ctx, end))
-	case keep:
-		return fuse.OK
-	case punchHole | keep, zero | keep, zero:
-		if err = h.inode.punchHole(ctx, off, end, in.Mode == zero); err == nil {
-			h.inode.twins.zeroed(f, off, end)
+	if punches || in.Mode&zero != 0 {
+		if err := n.punchHole(ctx, off, end, in.Mode == zero); err != nil {
+			return f.status(ctx, err)
 		}
-		return f.status(ctx, err)
+		n.twins.zeroed(f, off, end)
 	}
-	return fuse.Status(unix.EOPNOTSUPP)
+	if fills {
+		err = n.fillHoles(ctx, off, end, in.Mode&keep != 0)
+	}
+	if err == nil && in.Mode == 0 {
+		err = n.extend(ctx, end)
+	}
+	return f.status(ctx, err)
 }
 
 // extend makes the file at least size bytes long.

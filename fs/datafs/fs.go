@@ -45,6 +45,10 @@ type Config struct {
 	Auth Auth
 	// Worker says that the daemon has no rights of its own, and does everything in the name of some user.
 	Worker bool
+	// Format013 says whether requests may have the fields that are new in 0.13.
+	Format013 dc.Gate
+	// SpillDir is a directory on a local disk, for copies of mapped pages. Default: os.TempDir.
+	SpillDir string
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
@@ -78,7 +82,7 @@ type shared struct {
 	deferred   deferredFiles
 	losses     *losses
 	hostTasks  atomic.Pointer[HostTasks]
-	twinBytes  atomic.Int64
+	twinStore  twinStore
 	pages      pageDropper
 	walker     pathWalker
 	recent     recentLookups

@@ -82,6 +82,8 @@ type inode struct {
 	tracked            file.Revision      // up to here, unsynced and fresh account for all blocks that are not on disk
 	fresh              bool               // opened soon after a change, or cloned into, by when its blocks may not be on disk
 	clones             int                // into it
+	copies             copyChecks
+	quotas             inodeQuotas
 	nameless           bool
 	paged              uint64 // the version of which the kernel's pages are sure to have every change
 	losses             int    // how often its locks were lost
@@ -101,6 +103,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), dropTurn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
+		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
 		f.inodes[n.ino] = n
 		select {
 		case f.firstOpen <- struct{}{}:
@@ -124,7 +127,8 @@ func (f *FS) release(n *inode) (last bool) {
 	if !last {
 		return false
 	}
-	n.forgetTwins(func(pageKey, *twin) bool { return true })
+	n.forgetTwins(func(*FS, uint64) bool { return true })
+	f.quotas.setTrashed(n, false)
 	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
 		n.mu.Lock()
@@ -490,6 +494,9 @@ func (n *inode) syncOwn(ctx context.Context) error {
 	}
 	n.mu.Lock()
 	covered := n.noteOthersLocked()
+	if n.fresh {
+		n.copies.doubts++
+	}
 	blocks, upTo, clones := slices.Clone(n.unsynced), n.commits, n.clones
 	all := n.commits-n.synced > len(n.unsynced)
 	if c := n.content; n.fresh && (c == nil || c.Attr.Version != covered.Version || c.From > 0 || c.To < c.Attr.Size) {

@@ -11,9 +11,6 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// maxTwinBytes bounds the twins of all files of a node. A page without a twin is written back whole.
-const maxTwinBytes = 64 * dc.MiB
-
 var pageBytes = int64(os.Getpagesize())
 
 // twins are copies of the pages that a kernel was given of a file which it may map for writing while others write to
@@ -22,8 +19,11 @@ var pageBytes = int64(os.Getpagesize())
 type twins struct {
 	mu    sync.Mutex
 	pages map[pageKey]*twin
-	fills uint64 // counts pages that were read or written
+	sums  pageSums // of pages for whose twins there was no room
+	fills uint64   // counts pages that were read or written
 }
+
+func (t *twins) emptyLocked() bool { return len(t.pages)+len(t.sums) == 0 }
 
 // pageKey names a page in the cache of one mount.
 type pageKey struct {
@@ -33,7 +33,8 @@ type pageKey struct {
 
 type twin struct {
 	data   []byte
-	filled uint64 // twins.fills when the kernel last did either
+	spill  *spillSegment // that data lies in, or nil
+	filled uint64        // twins.fills when the kernel last did either
 }
 
 // pagesOf yields the offset of each page that p touches when it lies at off, and the part of p in that page.
@@ -61,11 +62,12 @@ func (n *inode) gavePages(view *FS, off int64, p []byte, races bool) {
 	t := &n.twins
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !wanted && len(t.pages) == 0 {
+	if !wanted && t.emptyLocked() {
 		return
 	}
 	for page, part := range pagesOf(off, p) {
-		if tw := n.twinLocked(pageKey{view, page}, wanted); tw != nil {
+		tw := n.twinLocked(pageKey{view, page}, wanted)
+		if t.noteSumLocked(pageKey{view, page}, part, wanted && tw == nil); tw != nil {
 			rest := tw.data[part.off-page:]
 			clear(rest[copy(rest, part.data):]) // the kernel does the same at the end of the file
 		}
@@ -90,7 +92,12 @@ func (n *inode) makeTwins(ctx context.Context, view *FS, from, to int64) {
 	for page, part := range pagesOf(from, present) {
 		k := pageKey{view, page}
 		had := n.twins.pages[k] != nil
-		if tw := n.twinLocked(k, true); tw != nil && !had { // either way, a drop that is under way now keeps it
+		if n.twins.sums.get(k) != 0 {
+			continue
+		}
+		if tw := n.twinLocked(k, true); tw == nil {
+			n.twins.noteSumLocked(k, part, true)
+		} else if !had { // either way, a drop that is under way now keeps it
 			copy(tw.data, part.data)
 		}
 	}
@@ -102,12 +109,13 @@ func (n *inode) wrotePages(view *FS, off int64, p []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	wanted := n.mappable.Load() && n.shared.Load()
-	if !wanted && len(t.pages) == 0 {
+	if !wanted && t.emptyLocked() {
 		return
 	}
 	for page, part := range pagesOf(off, p) {
 		whole := int64(len(part.data)) == pageBytes // the kernel keeps such a page without ever reading it
-		if tw := n.twinLocked(pageKey{view, page}, wanted && whole); tw != nil {
+		tw := n.twinLocked(pageKey{view, page}, wanted && whole)
+		if t.noteSumLocked(pageKey{view, page}, part, wanted && whole && tw == nil); tw != nil {
 			copy(tw.data[part.off-page:], part.data)
 		}
 	}
@@ -118,15 +126,16 @@ func (n *inode) twinLocked(k pageKey, wanted bool) *twin {
 	t := &n.twins
 	tw := t.pages[k]
 	if tw == nil {
-		if !wanted || n.fs.twinBytes.Load() >= maxTwinBytes {
+		if !wanted {
+			return nil
+		}
+		if tw = n.fs.twinStore.take(n.fs.cfg.SpillDir); tw == nil {
 			return nil
 		}
 		if t.pages == nil {
 			t.pages = map[pageKey]*twin{}
 		}
-		tw = &twin{data: make([]byte, pageBytes)}
 		t.pages[k] = tw
-		n.fs.twinBytes.Add(pageBytes)
 	}
 	t.fills++
 	tw.filled = t.fills
@@ -142,15 +151,21 @@ func (t *twins) zeroed(view *FS, from, to int64) {
 			clear(tw.data[start:end])
 		}
 	}
+	t.sums.forgetRange(view, from, to)
 }
 
-// forgetTwins frees the selected twins.
-func (n *inode) forgetTwins(selected func(pageKey, *twin) bool) {
-	n.twins.mu.Lock()
-	defer n.twins.mu.Unlock()
-	had := len(n.twins.pages)
-	maps.DeleteFunc(n.twins.pages, selected)
-	n.fs.twinBytes.Add(int64(len(n.twins.pages)-had) * pageBytes)
+// forgetTwins frees the twins that are selected by their mount, and by when they were filled.
+func (n *inode) forgetTwins(selected func(view *FS, filled uint64) bool) {
+	t := &n.twins
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for k, tw := range t.pages {
+		if selected(k.view, tw.filled) {
+			n.fs.twinStore.give(tw)
+			delete(t.pages, k)
+		}
+	}
+	maps.DeleteFunc(t.sums, func(k pageKey, run *sumRun) bool { return selected(k.view, run.filled) })
 }
 
 // dropPages has the kernel of the node's own mount write back the file's dirty pages, and drop all of them.
@@ -163,7 +178,7 @@ func (n *inode) dropPages(ctx context.Context) error {
 		return err
 	}
 	n.missed.covered(missed)
-	n.forgetTwins(func(k pageKey, tw *twin) bool { return !k.view.guest && tw.filled <= fills })
+	n.forgetTwins(func(view *FS, filled uint64) bool { return !view.guest && filled <= fills })
 	return nil
 }
 
@@ -172,7 +187,7 @@ func (n *inode) dropPages(ctx context.Context) error {
 func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) ([]byte, error) {
 	t := &n.twins
 	t.mu.Lock()
-	none := len(t.pages) == 0
+	none := t.emptyLocked()
 	t.mu.Unlock()
 	if none {
 		return p, nil
@@ -192,7 +207,11 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 	for page, part := range pagesOf(off, p) {
 		to, tw := merged[part.off-off:], t.pages[pageKey{view, page}]
 		if tw == nil {
-			copy(to, part.data)
+			if !mergeBySum(to[:len(part.data)], part.data, t.sums.get(pageKey{view, page})) {
+				return nil, dc.Errorf(dc.Conflict, "write", n.ino.String(),
+					"another writer has changed the mapped page at %d, and this node had no room for the copy "+
+						"that tells whose bytes are whose; lock what several writers change", page)
+			}
 			continue
 		}
 		for i, stored := range part.data {

@@ -2,6 +2,7 @@ package datafs_test
 
 import (
 	"bufio"
+	"bytes"
 	"fmt"
 	"os"
 	"strconv"
@@ -61,7 +62,8 @@ func storeInFile(path string) {
 	if err != nil {
 		panic(err)
 	}
-	m, err := unix.Mmap(fd, 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	size, _ := unix.Seek(fd, 0, unix.SEEK_END)
+	m, err := unix.Mmap(fd, 0, max(int(size), 4096), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		panic(err)
 	}
@@ -70,6 +72,8 @@ func storeInFile(path string) {
 		for _, word := range strings.Fields(in.Text()) {
 			if at, notNumber := strconv.Atoi(word); notNumber == nil {
 				m[at] = 'S'
+			} else if word == "load" {
+				seen = fmt.Sprint(bytes.Count(m, []byte("S")))
 			} else {
 				err = unix.Msync(m, unix.MS_SYNC)
 			}

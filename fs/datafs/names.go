@@ -216,8 +216,8 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
 		err = f.syncReplacing(ctx, newDir, newName, dir, name)
 	}
-	if err == nil && (in.Flags&(unix.RENAME_EXCHANGE|unix.RENAME_NOREPLACE) == 0 || f.trash.seen.Load()) {
-		ctx, err = f.discarding(ctx, newDir, dir)
+	if err == nil {
+		ctx, err = f.replacing(ctx, in, newName)
 	}
 	if err != nil {
 		return f.status(ctx, err)

@@ -10,6 +10,11 @@ import (
 	"missingos/srv/dc/file"
 )
 
+// A WriteLog is a [Service] that remembers which bytes were changed lately. client.Data is one.
+type WriteLog interface {
+	Written(ctx context.Context, ino file.Ino, after, upTo uint64) (_ []file.Range, known bool, _ error)
+}
+
 // writeOrder keeps a file's unpublished writes in order with other nodes' changes. A node buffers writes under
 // file.ClaimBuffer, and publishes them when that is recalled. If it loses the claim without a recall, because it was
 // cut off or paused, it publishes them only if no other node has changed those bytes since.
@@ -194,6 +199,12 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	if was.Revision().SameBytes(is.Revision()) || o.sentCtime != 0 && is.Ctime == o.sentCtime {
 		return false, nil
 	}
+	if log, ok := n.fs.cfg.Service.(WriteLog); ok && len(runs) > 0 {
+		ranges, known, err := log.Written(ctx, n.ino, was.Version, is.Version)
+		if known || err != nil {
+			return slices.ContainsFunc(runs, func(r run) bool { return overlapsAny(ranges, r) }), err
+		}
+	}
 	for _, r := range runs {
 		if is.Size < min(was.Size, r.end()) {
 			return true, nil
@@ -206,7 +217,7 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 				}
 				c = &page
 			}
-			if o.changed(c, from, min(r.end(), c.To), n.fs.cfg.Node) {
+			if o.changed(c, from, min(r.end(), c.To)) {
 				return true, nil
 			}
 		}
@@ -214,16 +225,17 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	return false, nil
 }
 
-// changed tells whether a node other than self may have written to [from, to), which c covers. Only one page of the
-// earlier extents is known. Elsewhere, holes and blocks that self wrote are taken to be as they were.
-func (o *writeOrder) changed(c *file.Content, from, to int64, self dc.NodeID) bool {
+func overlapsAny(ranges []file.Range, r run) bool {
+	return slices.ContainsFunc(ranges, func(w file.Range) bool { return max(w.From, r.off) < min(w.To, r.end()) })
+}
+
+// changed tells whether another node may have written to [from, to), which c covers. Only one page of the earlier
+// extents is known. Elsewhere, only a hole beyond the earlier end is sure to be as it was.
+func (o *writeOrder) changed(c *file.Content, from, to int64) bool {
 	if base := o.baseContent; base != nil && base.From <= from && to <= base.To {
 		return !sameBytes(base, c, from, to)
 	}
-	inline := max(from, c.InlineOff) < min(to, c.InlineEnd())
-	return inline || slices.ContainsFunc(c.Extents, func(e file.Extent) bool {
-		return e.Off < to && e.End() > from && dc.NodeID(e.Block.Node) != self
-	})
+	return from < o.baseAttr.Size || !sameBytes(&file.Content{}, c, from, to)
 }
 
 // sameBytes tells whether [from, to) is stored alike in two versions of a file, which both cover it.

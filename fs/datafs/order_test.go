@@ -103,6 +103,54 @@ func TestANodeThatWasCutOffKeepsItsPartOfAFileOfManyExtents(t *testing.T) { // n
 	}
 }
 
+// The other node has written the files, and this one knows only their first page of extents.
+func TestConflictsAreExactInAFileOfManyExtents(t *testing.T) { // not parallel, likewise
+	c := datatest.New(t, 3)
+	a, b := mount(t, c, 2), mount(t, c, 1)
+	const last = 2 * (file.MaxExtentsPage + 100)
+	files := []struct {
+		name     string
+		change   func(fd int) error
+		want     string
+		wantSync error
+	}{
+		{"/elsewhere", func(fd int) error { return pwrite(fd, "B", 0) }, "a", nil},
+		{"/punched", func(fd int) error {
+			return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, last, 1)
+		}, "\x00", unix.ESTALE},
+		{"/cut", func(fd int) error {
+			return errors.Join(unix.Ftruncate(fd, last), unix.Ftruncate(fd, last+1))
+		}, "\x00", unix.ESTALE},
+	}
+	var fds []int
+	for _, f := range files {
+		fd := open(t, b+f.name, unix.O_CREAT|unix.O_WRONLY, 0o644)
+		for off := int64(0); off <= last; off += 2 {
+			check(t, pwrite(fd, ".", off))
+		}
+		check(t, unix.Fsync(fd))
+		fds = append(fds, open(t, a+f.name, unix.O_WRONLY, 0))
+	}
+	for _, fd := range fds {
+		check(t, pwrite(fd, "a", last))
+	}
+	c.Deafen(2, true)
+	defer c.Deafen(2, false)
+	for _, f := range files {
+		fd := open(t, b+f.name, unix.O_WRONLY, 0)
+		check(t, errors.Join(f.change(fd), unix.Fsync(fd)))
+	}
+	c.Deafen(2, false)
+	for i, f := range files {
+		synced := unix.Fsync(fds[i])
+		got, err := os.ReadFile(b + f.name)
+		check(t, err)
+		if end := string(got[last:]); end != f.want || !errors.Is(synced, f.wantSync) {
+			t.Errorf("%s ends in %q, and fsync returns %v; want %q, %v", f.name, end, synced, f.want, f.wantSync)
+		}
+	}
+}
+
 func TestNewFilesNeedNoRequestForClaims(t *testing.T) {
 	t.Parallel()
 	const files = 40

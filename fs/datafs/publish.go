@@ -254,6 +254,9 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		n.last = attr
 	}
 	for _, l := range commit.Blocks {
+		if len(l.Nodes) == 1 || l.Layout.Replicas() == 1 {
+			n.copies.doubts++
+		}
 		if l.Durable {
 			n.durable = l.Block
 		} else {

@@ -34,9 +34,10 @@ type QuotaReader interface {
 type quotaAccounts struct {
 	seen atomic.Bool // some inode is in a quota
 
-	mu     sync.Mutex // also of the accounts; it is taken last
-	byDir  map[file.Ino]*quotaAccount
-	tidied time.Time
+	mu      sync.Mutex // also of the accounts; it is taken last
+	byDir   map[file.Ino]*quotaAccount
+	tidied  time.Time
+	trashed map[*inode]bool // open files that are limited by quotas which do not count them
 }
 
 // A quotaAccount is one node's view of a quota. Its usage plus spent is at least what that node has brought it to.
@@ -192,7 +193,7 @@ func (a *quotaAccount) commit(ctx context.Context, near file.Ino) error {
 	a.fs.quotas.mu.Lock()
 	done := a.spent.Minus(a.active)
 	a.fs.quotas.mu.Unlock()
-	err := a.fs.flushWhere(ctx, func(n *inode) bool { return n.dirtySince(0) && n.attr().Quotas.Has(a.dir) })
+	err := a.fs.flushWhere(ctx, func(n *inode) bool { return n.dirtySince(0) && n.limitedBy(a.dir) })
 	if err != nil && dc.KindOf(err) != dc.Stale { // that is for the file's own writers to hear
 		return err
 	}
@@ -209,6 +210,7 @@ func (a *quotaAccount) refresh(ctx context.Context, near file.Ino, included file
 	if err != nil {
 		return err
 	}
+	u.Sum.Bytes += a.fs.quotas.trashedBytes(a.dir)
 	a.fs.quotas.mu.Lock()
 	defer a.fs.quotas.mu.Unlock()
 	a.usage, a.read, a.spent = u, asked, a.spent.Minus(included)

@@ -1,8 +1,10 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -81,7 +83,7 @@ func (n *inode) attr() file.Attr {
 }
 
 // growth returns the file's quotas and at most how many bytes a write adds. An off of -1 is the end of the file.
-func (n *inode) growth(off, length int64) (file.Quotas, int64) {
+func (n *inode) growth(ctx context.Context, off, length int64) (file.Quotas, int64) {
 	if !n.dirtySince(0) { // it may have been open for long; otherwise the next commit brings a new quota
 		if a, left := n.fs.cfg.Service.Leased(n.ino); left > 0 {
 			if last := n.attr(); a.Quotas != last.Quotas || a.Quotas != "" && a.Version != last.Version {
@@ -90,33 +92,41 @@ func (n *inode) growth(off, length int64) (file.Quotas, int64) {
 		}
 	}
 	a := n.attr()
-	if off >= 0 && a.Allocated >= a.Size {
+	if off >= 0 && a.Allocated == a.Size {
 		length = min(length, max(off+length-a.Size, 0))
 	}
-	return a.Quotas, length
+	return n.limits(ctx, a), length
 }
 
 // exactGrowth is growth from the file's present state. It leaves out all bytes that replace others.
 func (n *inode) exactGrowth(ctx context.Context, off, length int64) (file.Quotas, int64, error) {
-	for at, end := max(off, 0), off+length; ; {
-		c, err := n.fs.cfg.Service.Content(ctx, n.ino, at)
-		if err != nil || off < 0 {
-			return c.Attr.Quotas, length, err
-		}
-		overlap := func(from, to int64) int64 { return max(min(to, end, c.To)-max(from, at), 0) }
-		length -= overlap(c.InlineOff, c.InlineEnd())
-		for _, e := range c.Extents {
-			length -= overlap(e.Off, e.End()) - overlap(max(e.Off, c.InlineOff), min(e.End(), c.InlineEnd()))
-		}
-		if at = c.To; at >= end {
-			return c.Attr.Quotas, length, nil
-		}
+	a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
+	if err == nil {
+		a, err = n.settled(ctx, a)
 	}
+	if err != nil {
+		return "", 0, err
+	}
+	if off < 0 {
+		off = a.Size
+	}
+	var added int64
+	for at, end := off, off+length; at < end; {
+		c, err := n.fs.cfg.Service.Content(ctx, n.ino, at)
+		if err != nil {
+			return "", 0, err
+		}
+		for from, to := range holes(&c, at, end) {
+			added += to - from
+		}
+		at = c.To
+	}
+	return n.limits(ctx, n.attr()), added, nil
 }
 
 // reserveRange finds room for writing length bytes at off, or at the end if that is -1.
 func (n *inode) reserveRange(ctx context.Context, off, length int64) (reservation, error) {
-	quotas, most := n.growth(off, length)
+	quotas, most := n.growth(ctx, off, length)
 	room, refusal := n.fs.reserve(ctx, n.ino, quotas.Dirs(), file.Amount{Bytes: most})
 	if !errors.Is(refusal, dc.OverQuota) && !errors.Is(refusal, dc.Denied) { // the file may have left that quota
 		return room, refusal
@@ -157,7 +167,7 @@ func (n *inode) reserveWrite(ctx context.Context, in *fuse.WriteIn, length int64
 
 // reserveCopy finds room for a copy into n, and shortens it to that.
 func (n *inode) reserveCopy(ctx context.Context, c *file.Clone) (room reservation, err error) {
-	if n.attr().Quotas != "" {
+	if n.limits(ctx, n.attr()) != "" {
 		c.Len = min(c.Len, maxQuotaCopyBytes)
 	}
 	room, c.Len, err = n.reservePart(ctx, c.ToOff, c.Len)
@@ -244,6 +254,12 @@ func (f *FS) loadRenameEnds(ctx context.Context, from, to *renameEnd) (err error
 			return err
 		}
 		end.attr = f.saw(a)
+		if n := f.open(a.Ino); n != nil && n.dirtySince(0) { // buffered bytes may replace others
+			if err := unlessRefused(n.flush(ctx)); err != nil {
+				return err
+			}
+			end.attr = f.saw(n.attr())
+		}
 	}
 	return nil
 }
@@ -255,27 +271,71 @@ func (f *FS) reserveMove(ctx context.Context, from, to *renameEnd) (reservation,
 		return nil, nil
 	}
 	if from.attr.IsDir() { // an earlier move must be counted first, be it into the quota or of this tree out of it
-		if err := f.awaitCounted(ctx, entered...); err != nil {
+		if err := cmp.Or(f.publishDirty(ctx), f.awaitCounted(ctx, entered...)); err != nil {
 			return nil, err
 		}
 	}
-	need, err := f.amountOf(ctx, from.attr)
+	moved, err := f.measure(ctx, from.attr)
 	if err != nil {
 		return nil, err
 	}
-	var freed file.Amount
+	if depth := moved.quotaDepth() - len(from.quotas) + len(to.quotas); moved.quotaDepth() > 0 &&
+		depth > file.MaxNestedQuotas {
+		return nil, dc.Errorf(dc.OverQuota, "rename", from.name,
+			"a directory of the tree would lie in %d quotas, and the limit is %d", depth, file.MaxNestedQuotas)
+	}
+	var freed measured
 	if to.attr.Nlink == 1 || to.attr.IsDir() {
-		if freed, err = f.amountOf(ctx, to.attr); err != nil {
+		if freed, err = f.measure(ctx, to.attr); err != nil {
 			return nil, err
 		}
 	}
-	return f.reserve(ctx, to.dir, entered, need.Minus(freed))
+	var room reservation
+	for _, dir := range entered {
+		need := moved.newTo(dir).Minus(freed.Amount)
+		part, err := f.reserve(ctx, to.dir, []file.Ino{dir}, need)
+		if part == nil { // for releaseCounted
+			part = reservation{{account: f.account(dir)}}
+		}
+		if room, err = room.and(part, err); err != nil {
+			return nil, err
+		}
+	}
+	return room, nil
 }
 
-// amountOf counts a file or a tree. A worker can count only what the caller may list.
-func (f *FS) amountOf(ctx context.Context, a file.Attr) (file.Amount, error) {
+// A quotaScan is a file.Tallier that also tells of the quotas that it has met. That of client.Data is one.
+type quotaScan interface {
+	QuotaDepth() int
+	LinkedIn(quota file.Ino) file.Amount
+}
+
+// measured is the size of a file or tree.
+type measured struct {
+	file.Amount
+	scan quotaScan // nil for a file
+}
+
+// quotaDepth is the most quotas that hold in any of its directories which has one of its own.
+func (m measured) quotaDepth() int {
+	if m.scan == nil {
+		return 0
+	}
+	return m.scan.QuotaDepth()
+}
+
+// newTo leaves out the files that a quota counts already, under other names.
+func (m measured) newTo(quota file.Ino) file.Amount {
+	if m.scan == nil {
+		return m.Amount
+	}
+	return m.Minus(m.scan.LinkedIn(quota))
+}
+
+// measure counts a file or a tree. A worker can count only what the caller may list.
+func (f *FS) measure(ctx context.Context, a file.Attr) (m measured, _ error) {
 	if !a.IsDir() {
-		return file.Amount{Bytes: a.Allocated, Files: 1}, nil
+		return measured{Amount: file.Amount{Bytes: a.Allocated, Files: 1}}, nil
 	}
 	scan := f.cfg.Service.Tally(a.Ino, false)
 	defer scan.Close()
@@ -283,7 +343,9 @@ func (f *FS) amountOf(ctx context.Context, a file.Attr) (file.Amount, error) {
 	if err == nil && t.Unlisted > 0 {
 		err = dc.Errorf(dc.CrossDevice, "rename", "", "the tree cannot be listed to count it for its new quota")
 	}
-	return file.Amount{Bytes: t.Bytes, Files: t.Files}, err
+	m.Amount = file.Amount{Bytes: t.Bytes, Files: t.Files}
+	m.scan, _ = scan.(quotaScan)
+	return m, err
 }
 
 // releaseCounted is release for a call that may have added a tree. It gives the leaders a moment to count that.
@@ -292,11 +354,27 @@ func (r reservation) releaseCounted(ctx context.Context) {
 		return
 	}
 	defer r.release()
+	f := r[0].account.fs
+	defer f.refreshWriters(ctx)
 	ctx, cancel := context.WithTimeout(ctx, quotaSettleWait)
 	defer cancel()
 	for _, part := range r {
 		if part.amount.Files > 1 {
-			_ = part.account.fs.awaitCounted(ctx, part.account.dir) // the count goes on without the caller
+			_ = f.awaitCounted(ctx, part.account.dir) // the count goes on without the caller
+		}
+	}
+}
+
+// refreshWriters lets the files that are open for writing on this node learn of new quotas before their next write.
+func (f *FS) refreshWriters(ctx context.Context) {
+	f.mu.Lock()
+	open := slices.Collect(maps.Values(f.inodes))
+	f.mu.Unlock()
+	ctx, cancel := context.WithTimeout(f.asNode(ctx), quotaSettleWait)
+	defer cancel()
+	for _, n := range open {
+		if file.Claim(n.inUse.Load())&file.ClaimWrite != 0 {
+			_ = n.refresh(ctx) // otherwise it learns at its next commit
 		}
 	}
 }

@@ -14,6 +14,9 @@ import (
 // quotaStatFsTimeout is how long statfs(2) waits for quotas before it shows the whole filesystem.
 const quotaStatFsTimeout = 4 * time.Second
 
+// nestingScanTimeout is how long a tree that gets a quota is searched for others.
+const nestingScanTimeout = 2 * time.Second
+
 // awaitCounted waits until quotas include all files of their trees, and no others. The count passes from group to
 // group, so one reading can miss it.
 func (f *FS) awaitCounted(ctx context.Context, dirs ...file.Ino) (err error) {
@@ -41,10 +44,14 @@ func (f *FS) setQuota(ctx context.Context, service Configurer, dir file.Ino, cha
 	if err != nil && dc.KindOf(err) != dc.Stale {
 		return err
 	}
+	if err := f.checkNesting(ctx, before, change); err != nil {
+		return err
+	}
 	if err := service.Configure(ctx, dir, change); err != nil {
 		return err
 	}
 	f.quotas.seen.Store(true)
+	defer f.refreshWriters(ctx)
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout/2)
 	defer cancel()
 	lowers := func(was, now int64) bool { return now > 0 && was == 0 || now != 0 && was > max(now, 0) }
@@ -53,7 +60,23 @@ func (f *FS) setQuota(ctx context.Context, service Configurer, dir file.Ino, cha
 		(lowers(was.QuotaBytes, change.QuotaBytes) || lowers(was.QuotaFiles, change.QuotaFiles)) {
 		time.Sleep(quotaFreshFor) // nodes may have allowances from the old limit, which must not outlive it
 	}
+	_ = f.publishDirty(ctx)      // buffered writes are in no account of the new quota
 	_ = f.awaitCounted(ctx, dir) // the count goes on without the caller
+	return nil
+}
+
+// checkNesting refuses a new quota that would put one further down beyond the limit, as far as a short scan finds.
+func (f *FS) checkNesting(ctx context.Context, dir file.Attr, change file.Settings) error {
+	const withoutSubdirectories = 2 // links
+	if max(change.QuotaBytes, change.QuotaFiles) <= 0 || dir.Quotas.Has(dir.Ino) || dir.Nlink <= withoutSubdirectories {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, nestingScanTimeout)
+	defer cancel()
+	if tree, _ := f.measure(ctx, dir); tree.quotaDepth() >= file.MaxNestedQuotas {
+		return dc.Errorf(dc.Invalid, "", "", "a directory further down lies in %d quotas, which is the limit",
+			tree.quotaDepth())
+	}
 	return nil
 }
 

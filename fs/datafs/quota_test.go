@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc/file"
 )
 
 const quotaBytes = 256 << 10
@@ -59,6 +60,9 @@ func TestQuota(t *testing.T) {
 		"exact on one node": quotaIsExactOnOneNode, "two nodes": quotaBoundsTwoNodes, "full": fullQuotaAllowsNoGrowth,
 		"files": quotaLimitsFiles, "boundary": quotaChecksWhatEnters, "nested": nestedQuotasAllHold,
 		"trash and clones": quotaWithTrashAndClones, "open file": quotaReachesAnOpenFile,
+		"fallocate": fallocateReservesRoom, "fallocate beyond the end": fallocateReservesRoomBeyondTheEnd,
+		"moved while open": quotaCountsBufferedWritesOfAMove, "linked tree": quotaCountsALinkedFileOnce,
+		"open in the trash": quotaLimitsOpenFilesInTheTrash, "too deep": quotasCannotBeNestedTooDeeply,
 	} {
 		for _, writeback := range []string{"off", "on"} {
 			t.Run(name+", writeback "+writeback, func(t *testing.T) {
@@ -200,4 +204,117 @@ func quotaReachesAnOpenFile(t *testing.T, a, b string) {
 	})
 	check(t, os.Rename(a+"/log", a+"-log"))
 	put(t, fd, "outside the quota")
+}
+
+func fallocateReservesRoom(t *testing.T, a, b string) {
+	const size = quotaBytes / 2
+	fd := open(t, a+"/q/db", unix.O_CREAT|unix.O_RDWR, 0o644)
+	syncAt(t, fd, "inline", 10)
+	syncAt(t, fd, pattern(20_000), 30_000)
+	check(t, unix.Fallocate(fd, 0, 0, size))
+	check(t, unix.Fallocate(fd, unix.FALLOC_FL_ZERO_RANGE, 40_000, 20_000))
+	want := make([]byte, size)
+	copy(want[10:], "inline")
+	copy(want[30_000:], pattern(20_000)[:10_000])
+	wantContent(t, b+"/q/db", string(want))
+	wantUsage(t, b+"/q", 1, size)
+	check(t, fillQuota(b+"/q/other", 0))
+	mapped(t, b+"/q/db", 0, []byte(pattern(size)))
+	wantContent(t, a+"/q/db", pattern(size))
+	check(t, unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, size))
+	wantUsage(t, a+"/q", 2, quotaBytes-size)
+}
+
+func fallocateReservesRoomBeyondTheEnd(t *testing.T, a, b string) {
+	const size = quotaBytes / 2
+	fd := open(t, a+"/q/log", unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
+	check(t, unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, size))
+	wantContent(t, b+"/q/log", "")
+	check(t, fillQuota(a+"/q/other", 0))
+	for _, piece := range []string{"small", pattern(size - 10)} {
+		put(t, fd, piece)
+		check(t, unix.Fsync(fd))
+	}
+	wantErr(t, pwrite(fd, "too long", 0), unix.EDQUOT)
+	wantContent(t, b+"/q/log", "small"+pattern(size-10))
+	wantUsage(t, b+"/q", 2, quotaBytes)
+	check(t, unix.Ftruncate(fd, size-5))
+	wantUsage(t, a+"/q", 2, quotaBytes-5)
+}
+
+// accepted writes to fd until the quota is full, and returns how many bytes that took.
+func accepted(t *testing.T, fd int) (total int) {
+	t.Helper()
+	var err error
+	for n := 0; err == nil && total < 4*quotaBytes; total += max(n, 0) {
+		n, err = unix.Write(fd, make([]byte, 10_000))
+	}
+	wantErr(t, err, unix.EDQUOT)
+	return total
+}
+
+func quotaCountsBufferedWritesOfAMove(t *testing.T, a, _ string) {
+	check(t, os.Mkdir(a+"/in", 0o755))
+	fd := open(t, a+"/in/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	put(t, fd, pattern(2*quotaBytes))
+	wantErr(t, os.Rename(a+"/in", a+"/q/in"), unix.EDQUOT)
+	check(t, unix.Ftruncate(fd, quotaBytes-1000))
+	check(t, pwrite(fd, pattern(5000), 0)) // it replaces bytes, so the file still fits
+	check(t, os.Rename(a+"/in/f", a+"/q/f"))
+	check(t, os.Rename(a+"/q/f", a+"/in/f"))
+	check(t, pwrite(fd, "buffered", 0))
+	check(t, os.Rename(a+"/in", a+"/q/in"))
+	if got := accepted(t, fd); got != 1000 {
+		t.Errorf("after the move the file took %d more bytes, want 1000", got)
+	}
+}
+
+func quotaCountsALinkedFileOnce(t *testing.T, a, _ string) {
+	write(t, a+"/q/f", pattern(quotaBytes))
+	check(t, os.Mkdir(a+"/links", 0o755))
+	check(t, os.Link(a+"/q/f", a+"/links/f"))
+	check(t, os.Rename(a+"/links", a+"/q/links"))
+	eventually(t, func() error {
+		if u := usageOf(t, a+"/q"); u != (quotaStat{2, quotaBytes}) {
+			return fmt.Errorf("the usage is %+v", u)
+		}
+		return nil
+	})
+}
+
+func quotaLimitsOpenFilesInTheTrash(t *testing.T, a, b string) {
+	check(t, ctl(a+"/q", "trash 1h"))
+	for _, remover := range []string{a, b, ""} {
+		path := a + "/q/temporary"
+		if remover == "" { // it is opened where it lies
+			path = a + "/q/.dc/trash/temporary"
+		}
+		fd, err := unix.Open(path, unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND|unix.O_CLOEXEC, 0o644)
+		check(t, err)
+		if remover != "" {
+			check(t, os.Remove(remover+"/q/temporary"))
+		}
+		got := accepted(t, fd)
+		wantErr(t, os.WriteFile(a+"/q/other", make([]byte, 20_000), 0o644), unix.EDQUOT)
+		check(t, unix.Close(fd))
+		if got < quotaBytes*9/10 || got > quotaBytes {
+			t.Errorf("the file took %d bytes under a quota of %d", got, quotaBytes)
+		}
+		eventually(t, func() error { return os.WriteFile(a+"/q/other", make([]byte, quotaBytes), 0o644) })
+		check(t, os.Remove(a+"/q/other"))
+	}
+}
+
+func quotasCannotBeNestedTooDeeply(t *testing.T, a, _ string) {
+	path := a + "/top"
+	check(t, os.Mkdir(path, 0o755))
+	for range file.MaxNestedQuotas {
+		path += "/d"
+		check(t, os.Mkdir(path, 0o755))
+		check(t, ctl(path, "quota files 100"))
+	}
+	check(t, ctl(a+"/q", "quota files off"))
+	wantErr(t, os.Rename(a+"/top", a+"/q/top"), unix.EDQUOT)
+	wantErr(t, ctl(a+"/top", "quota files 100"), unix.EINVAL)
+	check(t, os.Rename(a+"/top/d/d", a+"/q/d"))
 }

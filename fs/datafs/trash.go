@@ -2,12 +2,14 @@ package datafs
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
@@ -18,11 +20,26 @@ import (
 const (
 	removalPause = 30 * time.Second // after so long, a process's removals go into a new entry
 	maxRemovers  = 4096
+	// maxClimb ends the search for a trash in directories that form a loop.
+	maxClimb = 1 << 20
+	// A directory above a removed name is waited for so long, unless there may be a trash.
+	aboveTimeout = time.Second
 )
+
+// A TrashFinder is a [Service] that may know that no directory has a trash. client.Data is one.
+type TrashFinder interface {
+	Trashless(ctx context.Context, dir file.Ino) (bool, error)
+}
+
+// errTooDeep refuses a removal that the trash could not take.
+var errTooDeep = dc.Errorf(dc.NameTooLong, "remove", "",
+	"the name is more than %d directories below its trash, which cannot keep it; move it up, or write remove-tree to "+
+		"the .dc/ctl of a directory further up", file.MaxTrashDepth)
 
 // trashUse is what a node knows about the use of trashes (docs/design/trash.md).
 type trashUse struct {
-	seen atomic.Bool // some directory has one
+	seen   atomic.Bool  // some directory has one
+	silent atomic.Int64 // when a directory above a removed name last gave no answer, in Unix nanoseconds
 
 	mu       sync.Mutex
 	removers map[removerKey]remover
@@ -69,46 +86,97 @@ func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
 	return a, err
 }
 
-// discardIn finds out where the names of dir go when they are removed. It leaves out the remover.
-func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, _ error) {
-	decided := false
-	stat := func(ino file.Ino) (file.Attr, error) {
-		if !decided {
-			return f.statAbove(ctx, ino)
-		}
-		if a, left := f.cfg.Service.Leased(ino); left > 0 { // the tree may lie in a trash, which is not worth a wait
-			return a, nil
-		}
-		return file.Attr{}, nil
+// statAboveRemoval is statAbove for a directory above dir. If that does not answer and the cluster has never had a
+// trash, it returns the zero Attr too.
+func (f *FS) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
+	finder, ok := f.cfg.Service.(TrashFinder)
+	if !ok || ino.Slot() == dir.Slot() || f.trash.seen.Load() {
+		return f.statAbove(ctx, ino)
 	}
-	for a, err := range file.Climb(dir, stat) {
+	if time.Since(timeOf(f.trash.silent.Load())) > failureRecent {
+		soon, cancel := context.WithTimeout(ctx, aboveTimeout)
+		defer cancel()
+		if a, err := f.statAbove(soon, ino); err == nil || dc.KindOf(err) != dc.Unavailable {
+			return a, err
+		}
+		f.trash.silent.Store(nowNano())
+	}
+	if none, err := finder.Trashless(ctx, dir); none || err != nil {
+		return file.Attr{}, err
+	}
+	return f.statAbove(ctx, ino)
+}
+
+// discardIn finds out where the names of dir go when they are removed, and how far dir is below that tree's top. It
+// leaves out the remover.
+func (f *FS) discardIn(ctx context.Context, dir file.Ino) (d file.Discard, depth int, err error) {
+	decided := false
+	for ino, up := dir, 0; ino != 0 && up < maxClimb; up++ {
+		var a file.Attr
+		if !decided {
+			a, err = f.statAboveRemoval(ctx, dir, ino)
+		} else if leased, left := f.cfg.Service.Leased(ino); left > 0 { // a trash around the tree is not worth a wait
+			a = leased
+		}
 		if err != nil || a.IsTrash {
-			return file.Discard{Final: a.IsTrash}, err
+			return file.Discard{Final: a.IsTrash}, 0, err
 		}
 		if f.trash.note(a); !decided && a.Settings.Trash > 0 {
-			d.Tree, d.Trash = a.Ino, a.Trash
+			d.Tree, d.Trash, depth = a.Ino, a.Trash, up
 		}
-		decided = decided || a.Settings.Trash != 0
+		if decided = decided || a.Settings.Trash != 0; ino == file.Root {
+			break
+		}
+		ino = a.Parent
 	}
-	return d, nil
+	return d, depth, nil
+}
+
+// inTrash returns the trash that a lies in, or the zero Attr if it finds none before ctx ends.
+func (f *FS) inTrash(ctx context.Context, a file.Attr) file.Attr {
+	for dir := range file.Climb(a.Parent, func(ino file.Ino) (file.Attr, error) { return f.statAbove(ctx, ino) }) {
+		if dir.IsTrash {
+			return dir
+		}
+	}
+	return file.Attr{}
 }
 
 // discarding returns the ctx for removing a name of dir, or for replacing it by one of the directory source.
 func (f *FS) discarding(ctx context.Context, dir, source file.Ino) (context.Context, error) {
-	d, err := f.discardIn(ctx, dir)
-	if err != nil || d == (file.Discard{}) {
+	d, depth, err := f.discardIn(ctx, dir)
+	switch {
+	case err != nil || d == (file.Discard{}):
 		return ctx, err
-	}
-	if d.Trash != 0 {
+	case depth > file.MaxTrashDepth:
+		return ctx, errTooDeep
+	case d.Trash != 0:
 		d.Remover = f.trash.remover(ctx).id
 	}
 	if d.Trash != 0 && source != dir {
-		from, err := f.discardIn(ctx, source)
+		from, _, err := f.discardIn(ctx, source)
 		if d.Restoring = from.Final; err != nil {
 			return ctx, err
 		}
 	}
 	return file.WithDiscard(ctx, d), nil
+}
+
+// replacing is discarding for a rename, which may not remove anything.
+func (f *FS) replacing(ctx context.Context, in *fuse.RenameIn, newName string) (context.Context, error) {
+	replaces := in.Flags&(unix.RENAME_EXCHANGE|unix.RENAME_NOREPLACE) == 0
+	if !replaces && !f.trash.seen.Load() {
+		return ctx, nil
+	}
+	ctx, err := f.discarding(ctx, file.Ino(in.Newdir), file.Ino(in.NodeId))
+	if err != errTooDeep {
+		return ctx, err
+	}
+	_, absent := f.cfg.Service.Lookup(ctx, file.Ino(in.Newdir), newName)
+	if !replaces || errors.Is(absent, dc.NotFound) {
+		return ctx, nil
+	}
+	return ctx, err
 }
 
 // unlink removes a name or an empty directory, into the trash if there is one.

@@ -1,17 +1,23 @@
 package datafs_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 )
 
 // trashShell begins each script. The script starts in a tree with a trash, which another node has at $B.
@@ -119,27 +125,128 @@ func TestTrashAboveInASilentGroup(t *testing.T) {
 	wantContent(t, kept.Name()+"/f", "content")
 }
 
-// The trash loses more if the space of a deleted entry takes seconds to come back, as it can on a busy machine.
-func TestTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
-	left := overfillTrash(t)
-	for attempt := 1; left == "" && attempt < 5; attempt++ {
-		left = overfillTrash(t)
+// outsideFirstGroup makes a directory with the files a and b in another group than the root's, and opens it.
+func outsideFirstGroup(t *testing.T, c *datatest.Cluster, top string) int {
+	for i := 0; ; i++ {
+		path := fmt.Sprint(top, "/", i)
+		check(t, os.Mkdir(path, 0o755))
+		if c.Client(1).GroupOf(file.Ino(stat(t, path).Ino).Slot()) != 0 {
+			write(t, path+"/a", "content")
+			write(t, path+"/b", "content")
+			return open(t, path, unix.O_DIRECTORY, 0)
+		}
 	}
-	wantListing(t, left, "recent")
 }
 
-// overfillTrash writes a file that needs the space of the older of two entries, and returns those that are left.
-func overfillTrash(t *testing.T) (left string) {
-	a := mount(t, datatest.New(t, 1, datatest.StoreBytes(64*dc.MiB), datatest.Care(-1)), 1)
+func TestWithoutATrashARemovalNeedsOnlyItsOwnGroup(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 2, datatest.Groups(3))
+	dir := outsideFirstGroup(t, c, mount(t, c, 1))
+	var st unix.Stat_t
+	check(t, unix.Fstat(dir, &st))
+	eventually(t, func() error {
+		if none, err := c.Client(1).Trashless(dc.WithPrincipal(t.Context(), dc.System(1)), file.Ino(st.Ino)); !none {
+			return fmt.Errorf("the group does not know that there is no trash: %v", err)
+		}
+		return nil
+	})
+	c.Groups[0].Resign()
+	renamed, removed := unix.Renameat(dir, "a", dir, "b"), unix.Unlinkat(dir, "b", 0)
+	c.Groups[0].Lead()
+	check(t, renamed)
+	check(t, removed)
+}
+
+func TestARemovalThatIsTooDeepForTheTrashIsRefused(t *testing.T) {
+	t.Parallel()
+	a := mount(t, datatest.New(t, 1), 1)
+	path := strings.Repeat("/d", file.MaxTrashDepth)
+	check(t, os.MkdirAll(a+path+"/d", 0o755))
 	check(t, ctl(a, "trash 7d"))
+	for _, name := range []string{"/f", "/d/f", "/d/new"} {
+		write(t, a+path+name, name)
+	}
+	check(t, unix.Unlink(a+path+"/f"))
+	wantContent(t, a+"/.dc/trash"+path+"/f", "/f")
+	wantErr(t, unix.Unlink(a+path+"/d/f"), unix.ENAMETOOLONG)
+	wantErr(t, ctl(a+path+"/d", "remove-tree f"), unix.ENAMETOOLONG)
+	wantErr(t, unix.Rename(a+path+"/d/new", a+path+"/d/f"), unix.ENAMETOOLONG)
+	check(t, unix.Rename(a+path+"/d/new", a+path+"/d/free"))
+	check(t, ctl(a, "remove-tree d"))
+	wantContent(t, a+"/.dc/trash"+path+"/d/f", "/d/f")
+}
+
+// smallDisk mounts 64 MiB with a trash.
+func smallDisk(t *testing.T, opts ...datatest.Option) string {
+	a := mount(t, datatest.New(t, 1, append(opts, datatest.StoreBytes(64*dc.MiB), datatest.Care(-1))...), 1)
+	check(t, ctl(a, "trash 7d"))
+	return a
+}
+
+// writeWhenThereIsRoom repeats a write until the trash has made room for it.
+func writeWhenThereIsRoom(t *testing.T, path, content string) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); ; {
+		if err := os.WriteFile(path, []byte(content), 0o644); !errors.Is(err, unix.ENOSPC) || time.Now().After(end) {
+			check(t, err)
+			return
+		}
+	}
+}
+
+func wantTrash(t *testing.T, top, want string) {
+	t.Helper()
+	wantListing(t, strings.Join(slices.Sorted(slices.Values(list(t, top+"/.dc/trash"))), " "), want)
+}
+
+// However long the space of the first entry takes to come back, the second is not needed.
+func TestTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
+	t.Parallel()
+	var slow atomic.Bool
+	delay := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if _, ok := request.(*dcpb.BlockDeleteRequest); ok && slow.Load() {
+			return dc.Errorf(dc.Busy, "", "", "not yet")
+		}
+		return deliver(ctx)
+	}
+	a := smallDisk(t, datatest.Through(delay))
 	large := pattern(40 * dc.MiB)
 	write(t, a+"/old", large)
 	write(t, a+"/recent", "small")
 	check(t, os.Remove(a+"/old"))
 	check(t, os.Remove(a+"/recent"))
-	write(t, a+"/new", large)
-	left = strings.Join(list(t, a+"/.dc/trash"), " ")
+	slow.Store(true)
+	for len(list(t, a+"/.dc/trash")) == 2 {
+		wantErr(t, os.WriteFile(a+"/new", []byte(large), 0o644), unix.ENOSPC)
+	}
+	wantErr(t, os.WriteFile(a+"/new", []byte(large), 0o644), unix.ENOSPC)
+	slow.Store(false)
+	writeWhenThereIsRoom(t, a+"/new", pattern(36*dc.MiB))
+	wantTrash(t, a, "recent")
 	wantErr(t, os.WriteFile(a+"/more", []byte(large), 0o644), unix.ENOSPC)
 	check(t, os.Remove(a+"/new"))
-	return left
+}
+
+func TestAFullDiskSparesTheTrashThatWouldFreeNothing(t *testing.T) {
+	for _, groups := range []int{1, 3} {
+		t.Run(fmt.Sprint(groups, " groups"), func(t *testing.T) {
+			t.Parallel()
+			a := smallDisk(t, datatest.Groups(groups))
+			check(t, os.MkdirAll(a+"/snapped/a/b/c", 0o755))
+			check(t, os.Mkdir(a+"/other", 0o755))
+			for _, name := range []string{"/snapped/a/b/c/f", "/cloned", "/linked"} {
+				write(t, a+name, pattern(dc.MiB))
+			}
+			write(t, a+"/other/f", pattern(40*dc.MiB)) // older than the snapshot, and not in it
+			check(t, ctl(a+"/snapped", "snapshot s"))
+			check(t, ctl(a, "clone cloned clone\nclone other twin"))
+			check(t, os.Link(a+"/linked", a+"/link"))
+			for _, name := range []string{"/snapped/a", "/cloned", "/linked", "/other", "/twin"} {
+				check(t, os.RemoveAll(a+name))
+			}
+			writeWhenThereIsRoom(t, a+"/new", pattern(40*dc.MiB))
+			wantErr(t, os.WriteFile(a+"/more", []byte(pattern(40*dc.MiB)), 0o644), unix.ENOSPC)
+			wantTrash(t, a, "cloned linked snapped")
+		})
+	}
 }

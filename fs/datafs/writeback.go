@@ -185,7 +185,10 @@ func (n *inode) sync(ctx context.Context) error {
 	if err != nil && dc.KindOf(err) != dc.Stale {
 		return err
 	}
-	return cmp.Or(n.fs.syncDeferred(ctx, n.ino), err)
+	if err := n.fs.syncDeferred(ctx, n.ino); err != nil {
+		return err
+	}
+	return cmp.Or(n.awaitCopies(ctx), err)
 }
 
 func (f *FS) syncDeferred(ctx context.Context, ino file.Ino) error {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"missingos/srv/dc"
@@ -108,6 +109,23 @@ func (d *Data) Content(ctx context.Context, ino file.Ino, from int64) (file.Cont
 	return d.content(ctx, ino, from, 0)
 }
 
+// Written tells which bytes of ino were changed after one version up to another, if the leader still knows.
+func (d *Data) Written(ctx context.Context, ino file.Ino, after, upTo uint64) (_ []file.Range, known bool, _ error) {
+	var out *dcpb.DataWrittenReply
+	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Written(ctx, &dcpb.DataWrittenRequest{Header: h, Ino: uint64(ino), After: after, UpTo: upTo})
+		return err
+	})
+	if errors.Is(err, dc.Unsupported) { // the leader runs 0.12
+		return nil, false, nil
+	}
+	var ranges []file.Range
+	for _, r := range out.GetRanges() {
+		ranges = append(ranges, file.Range{From: r.From, To: r.To})
+	}
+	return ranges, out.GetKnown(), err
+}
+
 // nearExtents are enough for most reads, and cost the leader a fiftieth of a page.
 const nearExtents = 16
 
@@ -171,6 +189,7 @@ func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 	q := &dcpb.DataCommitRequest{
 		Ino: uint64(c.Ino), HasInline: c.Inline != nil, InlineOff: c.InlineOff, Inline: c.Inline, Fold: c.Fold, FoldLen: c.FoldLen,
 		Size: c.Size, Mtime: c.Mtime, IfVersion: c.IfUnchanged.Version, IfCtime: c.IfUnchanged.Ctime,
+		KeepSize: c.KeepSize,
 	}
 	for _, l := range c.Blocks {
 		q.Blocks = append(q.Blocks, locationMessage(l))

@@ -22,6 +22,9 @@ type tallier struct {
 	linked   map[file.Ino]uint32 // files that are counted, and how many of their names have not been met
 	reserved int64               // the most that linked has held, of d.linked: a map does not shrink
 	forgot   bool                // a file is counted and not in linked
+
+	quotaDepth int
+	inQuota    map[file.Ino]file.Amount // the files with several names that count towards each quota
 }
 
 // Tally begins to count dir and all below it that the principal of Run may list; with plain, user 0 may only what the modes allow. It does not block.
@@ -72,6 +75,7 @@ func (t *tallier) page(ctx context.Context) error {
 		return err
 	}
 	t.sum.Add(file.Tally{Files: out.Files, Dirs: out.Dirs, Bytes: out.Bytes, Size: out.Size, Unlisted: out.Unlisted})
+	t.quotaDepth = max(t.quotaDepth, int(out.QuotaDepth))
 	for _, l := range out.Linked {
 		t.meet(l)
 	}
@@ -101,6 +105,12 @@ func (t *tallier) meet(l *dcpb.DataLinked) {
 		return
 	}
 	t.sum.Add(file.Tally{Files: 1, Bytes: l.Bytes, Size: l.Size})
+	for _, q := range l.Quotas {
+		if t.inQuota == nil {
+			t.inQuota = map[file.Ino]file.Amount{}
+		}
+		t.inQuota[file.Ino(q)] = t.inQuota[file.Ino(q)].Plus(file.Amount{Bytes: l.Bytes, Files: 1})
+	}
 	if t.forgot {
 		t.sum.Unsure++
 	}
@@ -110,6 +120,12 @@ func (t *tallier) meet(l *dcpb.DataLinked) {
 		t.forgot = true
 	}
 }
+
+// QuotaDepth is the most quotas that hold in any counted directory which has one of its own.
+func (t *tallier) QuotaDepth() int { return t.quotaDepth }
+
+// LinkedIn sums the counted files that have several names and count towards a quota.
+func (t *tallier) LinkedIn(quota file.Ino) file.Amount { return t.inQuota[quota] }
 
 // room tells whether linked may have one more.
 func (t *tallier) room() bool {

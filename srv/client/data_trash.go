@@ -39,3 +39,19 @@ func (d *Data) AwaitTrash(ctx context.Context, sinceMs int64) bool {
 	})
 	return emptying.Load() && sleep(ctx, trashPoll) == nil
 }
+
+// Trashless tells whether the cluster has never had a trash. It asks only the group of dir, which may not know.
+func (d *Data) Trashless(ctx context.Context, dir file.Ino) (bool, error) {
+	out, err := d.groups[d.GroupOf(dir.Slot())].state(ctx, false)
+	return out.GetClusterTrashless(), err
+}
+
+// Reclaimable asks the group of the last stop what deleting a page of a tree would free. It asks as the daemon.
+func (d *Data) Reclaimable(ctx context.Context, stops []*dcpb.DataStop) (out *dcpb.DataReclaimableReply, err error) {
+	ctx, last := dc.WithPrincipal(ctx, dc.System(d.c.Node())), file.Ino(stops[len(stops)-1].Ino)
+	err = d.query(ctx, last, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Reclaimable(ctx, &dcpb.DataTallyRequest{Header: h, Stops: stops})
+		return err
+	})
+	return out, err
+}

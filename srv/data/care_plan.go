@@ -35,6 +35,7 @@ type held struct {
 	up      []dc.NodeID // nodes that are up and have it
 	bad     []dc.NodeID // nodes that are up and have not, or not as it should be
 	unasked error       // why a node that is up has not said whether it has it
+	awaited bool        // an fsync waits for its second copy
 	deleted bool        // while its nodes were asked: what they said means nothing
 
 	excluded           []dc.NodeID // nodes that have yet to delete a copy, or have just failed to fetch one

@@ -89,7 +89,8 @@ func (c *care) enqueue(h held) {
 		c.retryLaterLocked(h.Block) // h may be older than the finding that the copy is bad
 	}
 	t, ok := c.planNow(h)
-	if old != nil && ok && old.class == t.class { // it keeps its place
+	h.awaited = h.awaited || old != nil && old.awaited
+	if old != nil && ok && old.class == t.class && old.awaited == h.awaited { // it keeps its place
 		old.held = h
 		return
 	}
@@ -99,7 +100,7 @@ func (c *care) enqueue(h held) {
 	switch {
 	case !ok:
 		c.postponeLocked(h)
-	case c.queue[t.class].blocks >= maxQueued:
+	case c.queue[t.class].blocks >= maxQueued && !h.awaited:
 		c.dueAfterLocked(0) // the next scan finds it again
 	default:
 		c.pushLocked(&entry{held: h, class: t.class}, t)
@@ -148,7 +149,11 @@ func (c *care) pushLocked(e *entry, t task) {
 		l = &lane{source: source}
 		q.lanes[source], q.turns = l, append(q.turns, l)
 	}
-	l.entries = append(l.entries, e)
+	at := len(l.entries)
+	if e.awaited {
+		at = slices.IndexFunc(append(l.entries, &entry{}), func(o *entry) bool { return !o.awaited })
+	}
+	l.entries = slices.Insert(l.entries, at, e)
 	q.blocks, q.bytes = q.blocks+1, q.bytes+int64(e.Bytes)
 	c.entries[e.Block] = e
 	wake(c.wakeWorker)

@@ -15,13 +15,15 @@ import (
 	"missingos/storage/machine/data"
 )
 
-// Locate tells where blocks are now.
+// Locate tells where blocks are now. An fsync asks it while blocks of its file lack their second copy, so those of a
+// named file go to the front of the queue.
 func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.DataLocateReply, error) {
 	out := &dcpb.DataLocateReply{}
 	if len(q.Blocks) > dc.MaxScanPage {
 		return nil, dc.Errorf(dc.Invalid, "locate", "", "%d blocks exceed the limit of %d per request",
 			len(q.Blocks), dc.MaxScanPage)
 	}
+	var single []file.BlockID
 	_, err := s.view(ctx, "locate", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		share := data.LoadShare(rd)
 		if ino := file.Ino(q.Ino); ino != 0 && !share.Has(ino.Slot()) { // a loan or a freeze changes no block's places
@@ -35,10 +37,31 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 			}
 			h, _ := data.Held(rd, id)
 			out.Places = append(out.Places, &dcpb.DataPlace{Nodes: numbers(h.Nodes)})
+			if q.Ino != 0 && len(h.Nodes) == 1 && h.Layout.Replicas() > 1 {
+				single = append(single, id)
+			}
 		}
 		return nil
 	})
+	if t := s.leaders.Of(dc.GroupID(q.Header.GetGroup())); err == nil && len(single) > 0 && t != nil && t.care != nil {
+		t.care.hurry(ctx, single)
+	}
 	return out, err
+}
+
+// hurry queues blocks before all others of their class.
+func (c *care) hurry(ctx context.Context, ids []file.BlockID) {
+	members := c.view.Load().members
+	if members == nil {
+		return
+	}
+	page, _ := c.inspect(ctx, members, ids) // the caller asks again
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, h := range page {
+		h.awaited = true
+		c.enqueue(h)
+	}
 }
 
 // Stored lists a page of the blocks that the calling node should have, as far as the index knows them.

@@ -142,6 +142,11 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	c := &command.DataCommit{
 		Ino: q.Ino, HasInline: q.HasInline, InlineOff: q.InlineOff, Inline: q.Inline, Fold: q.Fold, FoldLen: q.FoldLen, Size: q.Size,
 	}
+	if c.KeepSize = q.KeepSize; c.KeepSize {
+		if err := s.cfg.Format013.Check(); err != nil {
+			return nil, err
+		}
+	}
 	for _, b := range q.Blocks {
 		c.Blocks = append(c.Blocks, &command.DataLocation{Block: b.Block, Size: b.Size, Nodes: b.Nodes})
 	}

@@ -195,6 +195,7 @@ func (s *Service) WriteBack(ctx context.Context, q *dcpb.DataWriteBackRequest) (
 		return &dcpb.DataWriteBackReply{}, undelegate(ctx, r, batch.Delegation)
 	}
 	c := &command.DataCommand{Version: data.WritebackVersion, Op: &command.DataCommand_Batch{Batch: batch}}
+	c.Format_013 = s.cfg.Format013.Check() == nil
 	s.awaitHold(r)
 	res, err := propose(ctx, r, rpc.RequestID(q.Header), c)
 	if err != nil {

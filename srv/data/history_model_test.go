@@ -218,7 +218,7 @@ func (x tree) removeAll() {
 		x.run("remove-tree " + e.Name)
 	}
 	x.rest()
-	const ofTheGroup = "IKMNOUWY" // kinds of rows; rest has counted the inodes
+	const ofTheGroup = "IJKMNOUWY" // kinds of rows; rest has counted the inodes
 	for i, g := range x.c.Groups {
 		x.must(g.Local(func(rd storage.Reader) error {
 			for k := range rd.Scan(storage.Span{Start: []byte{0, 0, 'A'}, End: []byte{0, 1}}) {

@@ -34,6 +34,8 @@ func (s *Service) applying(g dc.GroupID, events []any) {
 		switch e := e.(type) {
 		case data.Touched:
 			s.leases(g).Applying(e.Request, e.Inos)
+		case data.Written:
+			s.writeLog(g).add(e)
 		case data.Wrote:
 			if t := s.leaders.Of(g); t != nil {
 				t.unsent.hear([]any{e})

@@ -109,6 +109,7 @@ func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcp
 		inodes, used := data.Usage(rd)
 		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes, PlannerOff: data.PlannerOff(rd)}
 		tellShare(rd, q.Slots, out)
+		s.tellTrashUse(rd, out)
 		s.tellLoad(q.Header, out)
 		out.EmptyingTrash = q.WantRoom && s.wantRoom(dc.GroupID(q.Header.GetGroup()), rd)
 		return nil

@@ -60,6 +60,13 @@ func (o *opens) opened(id, number uint64, ino file.Ino) (ok bool) {
 	return true
 }
 
+// isOpen tells whether some session has an inode open.
+func (o *opens) isOpen(ino file.Ino) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.files[ino] > 0
+}
+
 // startPurge keeps an inode from being opened, unless some session has it open.
 func (o *opens) startPurge(ino file.Ino) (ok bool) {
 	o.mu.Lock()

@@ -57,6 +57,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Format013 says the same of 0.13.
+	Format013 dc.Gate
 	// HandOver, if set, calls HandOver on the leader of a group.
 	HandOver func(ctx context.Context, g dc.GroupID, term dc.Term, sessions []uint64) error
 }
@@ -70,9 +72,10 @@ type Service struct {
 	foreign ancestorCache
 	watched atomic.Int32 // how many groups keep a log of changes here
 
-	mu     sync.Mutex
-	opens  map[dc.GroupID]*opens
-	tables map[dc.GroupID]*lease.Table
+	mu      sync.Mutex
+	opens   map[dc.GroupID]*opens
+	tables  map[dc.GroupID]*lease.Table
+	written map[dc.GroupID]*writeLog
 }
 
 var _ dcpb.DataServer = (*Service)(nil)
@@ -97,7 +100,10 @@ func New(cfg Config) *Service {
 	if cfg.LockExpiry == 0 {
 		cfg.LockExpiry = file.LockExpiry
 	}
-	return &Service{cfg: cfg, opens: map[dc.GroupID]*opens{}, tables: map[dc.GroupID]*lease.Table{}}
+	return &Service{
+		cfg: cfg, opens: map[dc.GroupID]*opens{}, tables: map[dc.GroupID]*lease.Table{},
+		written: map[dc.GroupID]*writeLog{},
+	}
 }
 
 // SetReplicas and SetDeleter complete a Config whose parts are made from the service itself. They must be called before it serves.
@@ -285,7 +291,7 @@ func frees(c *command.DataCommand) bool {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
 		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
-		*command.DataCommand_Planner, *command.DataCommand_Expire:
+		*command.DataCommand_Planner, *command.DataCommand_Expire, *command.DataCommand_TrashUse:
 		return true
 	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true

@@ -17,6 +17,11 @@ func (s *Service) Configure(ctx context.Context, q *dcpb.DataConfigureRequest) (
 	if err := change.Check(); err != nil {
 		return nil, err
 	}
+	if change.Trash > 0 {
+		if err := s.announceTrash(ctx, q.Header); err != nil {
+			return nil, err
+		}
+	}
 	c := &command.DataConfigure{Ino: q.Ino, Settings: data.StoredSettings(change)}
 	op := &command.DataCommand_Configure{Configure: c}
 	out, err := s.change(ctx, "configure", q.Header, q.Now, &command.DataCommand{Op: op})

@@ -94,6 +94,10 @@ type snapshotDir struct {
 	dir      file.Ino
 }
 
+func (s *Service) newCollector(r replica.Replica, later *unreviewed) *collector {
+	return &collector{s: s, r: r, later: later, inside: map[snapshotDir]bool{}}
+}
+
 // tendVersions collects until ctx ends. It begins with whatever earlier leaders have left.
 func (s *Service) tendVersions(ctx context.Context, r replica.Replica, u *unreviewed) {
 	for u.addSince(firstSnapshot); ; {
@@ -102,7 +106,7 @@ func (s *Service) tendVersions(ctx context.Context, r replica.Replica, u *unrevi
 			return
 		case <-u.kick:
 		}
-		c := &collector{s: s, r: r, later: u, inside: map[snapshotDir]bool{}}
+		c := s.newCollector(r, u)
 		since, kept := u.take()
 		if since != 0 {
 			c.reviewSince(ctx, since)

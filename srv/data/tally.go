@@ -19,12 +19,15 @@ func (s *Service) Tally(ctx context.Context, q *dcpb.DataTallyRequest) (*dcpb.Da
 	}
 	var t data.Tally
 	var rest []data.Stop
+	var quotas map[file.Ino][]uint64
 	_, err := s.viewOf(ctx, op, q.Header, q.Stops[len(q.Stops)-1].Ino, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		t, rest = data.Tally{Who: who, Plain: q.Plain}, nil
-		for _, at := range q.Stops {
-			rest = append(rest, data.Stop{Ino: file.Ino(at.Ino), In: file.Ino(at.In), Leaf: at.Leaf, After: at.After})
+		t, quotas = data.Tally{Who: who, Plain: q.Plain}, map[file.Ino][]uint64{}
+		t.File = func(in *command.DataInode) {
+			if in.Nlink > 1 {
+				quotas[file.Ino(in.Ino)] = data.QuotasOf(in)
+			}
 		}
-		rest = t.Walk(rd, rest, file.TallyPage)
+		rest = t.Walk(rd, stopsOf(q.Stops), file.TallyPage)
 		l.recall = t.Delegated
 		return nil
 	})
@@ -32,11 +35,30 @@ func (s *Service) Tally(ctx context.Context, q *dcpb.DataTallyRequest) (*dcpb.Da
 		return nil, err
 	}
 	out := &dcpb.DataTallyReply{Files: t.Sum.Files, Dirs: t.Sum.Dirs, Bytes: t.Sum.Bytes, Size: t.Sum.Size, Unlisted: t.Sum.Unlisted}
-	for _, at := range rest {
-		out.Rest = append(out.Rest, &dcpb.DataStop{Ino: uint64(at.Ino), In: uint64(at.In), Leaf: at.Leaf, After: at.After})
-	}
+	out.Rest, out.QuotaDepth = stopMessages(rest), uint32(t.QuotaDepth)
 	for _, l := range t.Linked {
-		out.Linked = append(out.Linked, &dcpb.DataLinked{Ino: uint64(l.Ino), Names: l.Names, Bytes: l.Bytes, Size: l.Size})
+		out.Linked = append(out.Linked, &dcpb.DataLinked{
+			Ino: uint64(l.Ino), Names: l.Names, Bytes: l.Bytes, Size: l.Size,
+			Quotas: quotas[l.Ino][:min(len(quotas[l.Ino]), linkedQuotas)],
+		})
 	}
 	return out, nil
+}
+
+// linkedQuotas is how many quotas of a file with several names a page tells. It keeps the page within one message.
+const linkedQuotas = 2 * file.MaxNestedQuotas
+
+func stopsOf(messages []*dcpb.DataStop) (stops []data.Stop) {
+	for _, at := range messages {
+		stops = append(stops, data.Stop{Ino: file.Ino(at.Ino), In: file.Ino(at.In), Leaf: at.Leaf, After: at.After})
+	}
+	return stops
+}
+
+func stopMessages(stops []data.Stop) (messages []*dcpb.DataStop) {
+	for _, at := range stops {
+		m := &dcpb.DataStop{Ino: uint64(at.Ino), In: uint64(at.In), Leaf: at.Leaf, After: at.After}
+		messages = append(messages, m)
+	}
+	return messages
 }

@@ -29,6 +29,7 @@ const (
 type trashState struct {
 	wanted  atomic.Int64 // when a writer last found the disks full
 	emptied atomic.Int64 // when entries were last deleted to make room
+	futile  atomic.Bool  // the last look found no entry whose deletion would make any
 }
 
 // A trashKeeper empties the trashes of a group for one term.
@@ -38,9 +39,10 @@ type trashKeeper struct {
 	t *term
 
 	// oldest has, for each trash, a time that none of its entries is older than. It spares reading them.
-	oldest     map[file.Ino]int64
-	due        int64 // when the next entry may expire; never if there is none
-	roundBytes int64 // how much the last round of makeRoom was to free
+	oldest map[file.Ino]int64
+	due    int64 // when the next entry may expire; never if there is none
+	round  trashRound
+	survey trashSurvey
 }
 
 // tendTrash reads nothing while no command is applied and no entry is due.
@@ -55,6 +57,7 @@ func (s *Service) tendTrash(ctx context.Context, r replica.Replica, t *term) {
 			seen, restUntil = at, now.Add(trashRest*time.Since(now))
 			s.report(ctx, r, "trash", cmp.Or(err, k.expire(ctx, expired)))
 		}
+		s.report(ctx, r, "trash", k.surveyTrashes(ctx))
 		if k.due != never {
 			s.report(ctx, r, "trash", k.makeRoom(ctx))
 		}

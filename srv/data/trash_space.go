@@ -3,6 +3,8 @@ package data
 import (
 	"cmp"
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -21,7 +23,8 @@ const (
 	enoughCopies    = 2                    // with which a write of a block succeeds
 	firstRoundBytes = 32 * dc.MiB
 	maxRoundBytes   = 16 << 30
-	inodeBytes      = 4 * dc.KiB // what an inode is taken to free besides its content
+	stopsAtOnce     = file.TallyPage / 2
+	maxSharedRound  = 1 << 18 // blocks and inodes with other references that one round keeps track of
 	// roundRest is how long deleted files take to become free space: they rest, are purged, and lose their blocks.
 	roundRest    = orphanRest + 2*sweepEvery
 	longestRound = time.Minute // after which deletions that are still under way hold up no further round
@@ -30,57 +33,196 @@ const (
 
 func lately(d time.Duration, unixNano int64) bool { return time.Since(time.Unix(0, unixNano)) < d }
 
+// A trashRound is the last round of makeRoom.
+type trashRound struct {
+	bytes     int64     // how much it was to free
+	restUntil time.Time // of the next look, if it found nothing to delete
+
+	lastName int64                        // when it may last have removed a name, in Unix nanoseconds
+	garbage  map[dc.NodeID][]file.BlockID // the first blocks to be deleted after its purge; nil before that
+}
+
 // makeRoom deletes the group's oldest entries if the disks are full. Each round in a row deletes four times as much.
 func (k *trashKeeper) makeRoom(ctx context.Context) error {
-	state := &k.t.trash
-	if k.t.care == nil || k.t.sparing() || lately(roundRest, state.emptied.Load()) ||
-		!k.t.care.outOfSpace(ctx, lately(wantedFor, state.wanted.Load())) {
+	state, began := &k.t.trash, time.Now()
+	if k.t.care == nil || k.t.sparing() || began.Before(k.round.restUntil) {
+		return nil
+	}
+	state.futile.Store(false)
+	if wait, err := k.awaitsRound(); wait || err != nil {
+		return err
+	}
+	if !k.t.care.outOfSpace(ctx, lately(wantedFor, state.wanted.Load())) {
 		return nil
 	}
 	size := int64(firstRoundBytes)
 	if lately(file.TrashWait, state.emptied.Load()) {
-		size = min(4*k.roundBytes, maxRoundBytes)
+		size = min(4*k.round.bytes, maxRoundBytes)
 	}
-	var entries []*command.DataExpire
-	clock := k.r.Clock()
-	err := k.r.Local(func(rd storage.Reader) error {
-		tree, _ := data.NextRemoval(rd, 0, clock)
-		deleting := tree != 0 || len(data.Orphans(rd, 0, sweepPage)) == sweepPage
-		if !deleting || !lately(longestRound, state.emptied.Load()) {
-			entries = oldestOfSize(rd, size)
-		}
-		return nil
-	})
-	if err != nil || len(entries) == 0 {
+	entries, err := k.oldestOfSize(ctx, size)
+	if len(entries) == 0 {
+		k.round.restUntil = time.Now().Add(max(roundRest, trashRest*time.Since(began)))
+		state.futile.Store(err == nil)
 		return err
 	}
 	k.s.cfg.Log.Warn("the disks are full: deleting the oldest entries of the trash early",
 		"group", k.r.Group(), "entries", len(entries))
-	k.roundBytes = size
 	state.emptied.Store(time.Now().UnixNano())
 	err = k.expire(ctx, entries)
 	state.emptied.Store(time.Now().UnixNano())
+	k.round = trashRound{bytes: size, lastName: state.emptied.Load()}
 	return err
 }
 
-// oldestOfSize returns the oldest entries that together hold some bytes, by an estimate.
-func oldestOfSize(rd storage.Reader, sizeBytes int64) []*command.DataExpire {
-	var found oldestEntries
-	for _, trash := range data.Trashes(rd) {
-		found.scan(rd, trash, never)
+// awaitsRound tells whether what the last round has deleted may yet become free space.
+func (k *trashKeeper) awaitsRound() (wait bool, _ error) {
+	emptied := k.t.trash.emptied.Load()
+	if !lately(longestRound, emptied) {
+		return false, nil
 	}
-	entries := found.sorted()
-	for i, e := range entries {
-		var t data.Tally
-		top := data.Stop{Ino: file.Ino(e.Ino), Leaf: !data.IsDir(rd, file.Ino(e.Ino))}
-		if uncounted := t.Walk(rd, []data.Stop{top}, file.TallyPage); len(uncounted) > 0 {
-			sizeBytes -= firstRoundBytes
-		}
-		if sizeBytes -= t.Sum.Bytes + t.Sum.Files*inodeBytes; sizeBytes <= 0 {
-			return entries[:i+1]
+	clock := k.r.Clock()
+	err := k.r.Local(func(rd storage.Reader) error {
+		wait = k.purging(rd, clock) || k.collecting(rd) || lately(roundRest, emptied)
+		return nil
+	})
+	return wait, err
+}
+
+// purging tells whether files of the last round may still have their rows.
+func (k *trashKeeper) purging(rd storage.Reader, clockMs int64) bool {
+	if tree, _ := data.NextRemoval(rd, 0, clockMs); tree != 0 {
+		k.round.lastName, k.round.garbage = time.Now().Add(trashEvery).UnixNano(), nil
+		return true
+	}
+	open := k.s.openFiles(k.r.Group())
+	return slices.ContainsFunc(data.Orphans(rd, 0, sweepPage), func(ino file.Ino) bool {
+		return data.OrphanedAt(rd, ino) <= k.round.lastName && !open.isOpen(ino)
+	})
+}
+
+// collecting tells whether nodes that are up have yet to delete blocks that were garbage after that purge.
+func (k *trashKeeper) collecting(rd storage.Reader) bool {
+	if k.round.garbage == nil {
+		k.round.garbage = map[dc.NodeID][]file.BlockID{}
+		for _, n := range data.GarbageNodes(rd) {
+			k.round.garbage[n] = data.Garbage(rd, n, sweepPage)
 		}
 	}
-	return entries
+	members := k.t.care.view.Load().members
+	for n, ids := range k.round.garbage {
+		waits := func(id file.BlockID) bool { return data.AwaitsDeletion(rd, id.Bytes(), n) }
+		if members[n].Up && slices.ContainsFunc(ids, waits) {
+			return true
+		}
+	}
+	return false
+}
+
+// oldestOfSize returns the oldest entries whose deletion frees some bytes together. It leaves out those that free
+// nothing, because snapshots, other names, other files or open descriptors keep all that they have. After an error it
+// goes on with the next entry.
+func (k *trashKeeper) oldestOfSize(ctx context.Context, sizeBytes int64) (chosen []*command.DataExpire, err error) {
+	var entries oldestEntries
+	err = k.r.Local(func(rd storage.Reader) error {
+		for _, trash := range data.Trashes(rd) {
+			entries.scan(rd, trash, never)
+		}
+		return nil
+	})
+	entries = entries.sorted()
+	plan := &roomPlan{left: sizeBytes, chosen: map[int]bool{}, shared: map[string]*sharedSpace{}}
+	local := k.s.newCollector(k.r, &unreviewed{})
+	for i := 0; i < len(entries) && plan.left > 0 && ctx.Err() == nil; i++ {
+		err = cmp.Or(err, k.weigh(ctx, local, plan, i, entries[i]))
+	}
+	for _, i := range slices.Sorted(maps.Keys(plan.chosen)) {
+		chosen = append(chosen, entries[i])
+	}
+	return chosen, err
+}
+
+// A roomPlan chooses entries, which it knows by their positions.
+type roomPlan struct {
+	left   int64 // bytes that are still to be freed
+	chosen map[int]bool
+	shared map[string]*sharedSpace
+	silent [file.MaxGroups]bool // groups that are not asked again
+}
+
+// A sharedSpace is a block or inode of which some entries have a part of the references.
+type sharedSpace struct {
+	part    float64
+	entries []int
+}
+
+func (p *roomPlan) add(entry int, page *dcpb.DataReclaimableReply) {
+	if page.Bytes > 0 {
+		p.left, p.chosen[entry] = p.left-page.Bytes, true
+	}
+	for _, m := range page.Shared {
+		space := cmp.Or(p.shared[string(m.Key)], &sharedSpace{})
+		space.part, space.entries = space.part+m.Part, append(space.entries, entry)
+		if space.part < allParts {
+			if len(p.shared) < maxSharedRound {
+				p.shared[string(m.Key)] = space
+			}
+			continue
+		}
+		p.left -= m.Bytes
+		for _, i := range space.entries {
+			p.chosen[i] = true
+		}
+		delete(p.shared, string(m.Key))
+	}
+}
+
+// weigh adds an entry to the plan, page by page, until that has enough.
+func (k *trashKeeper) weigh(ctx context.Context, local *collector, p *roomPlan, i int, e *command.DataExpire) error {
+	top := &dcpb.DataStop{Ino: e.Ino}
+	err := k.r.Local(func(rd storage.Reader) error {
+		top.Leaf = !data.NamesDir(rd, file.Ino(e.Trash), e.Name)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for stops := []*dcpb.DataStop{top}; len(stops) > 0 && p.left > 0; {
+		from := max(len(stops)-stopsAtOnce, 0)
+		page, err := k.reclaimable(ctx, local, p, stops[from:])
+		if errors.Is(err, dc.Unsupported) { // the leader of that group runs 0.12
+			page, err = &dcpb.DataReclaimableReply{Bytes: firstRoundBytes}, nil
+		}
+		if err != nil {
+			return err
+		}
+		p.add(i, page)
+		stops = append(stops[:from], page.Rest...)
+	}
+	return nil
+}
+
+// A reclaimer is a [Groups] that can ask other groups what a deletion would free. client.Data is one.
+type reclaimer interface {
+	Reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*dcpb.DataReclaimableReply, error)
+}
+
+func (k *trashKeeper) reclaimable(
+	ctx context.Context, local *collector, p *roomPlan, stops []*dcpb.DataStop,
+) (*dcpb.DataReclaimableReply, error) {
+	page, err := local.reclaimable(ctx, stops)
+	others, ok := k.s.cfg.Groups.(reclaimer)
+	if !ok || !errors.Is(err, dc.WrongEpoch) {
+		return page, err
+	}
+	silent := &p.silent[k.s.cfg.Groups.GroupOf(file.Ino(stops[len(stops)-1].Ino).Slot())]
+	if *silent {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	page, err = others.Reclaimable(ctx, stops)
+	*silent = ctx.Err() != nil
+	return page, err
 }
 
 // outOfSpace tells whether too few nodes have room to write a block or, if a write has been refused, whether
@@ -120,7 +262,7 @@ func (s *Service) wantRoom(g dc.GroupID, rd storage.Reader) bool {
 	t.trash.wanted.Store(time.Now().UnixNano())
 	for _, trash := range data.Trashes(rd) {
 		for range data.Entries(rd, trash, "") {
-			return true
+			return !t.trash.futile.Load()
 		}
 	}
 	return lately(file.TrashWait, t.trash.emptied.Load())

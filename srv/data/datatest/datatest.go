@@ -93,6 +93,7 @@ type options struct {
 	planner   *data.PlannerConfig
 	rate      int64 // of the care for blocks; 0: none
 	format012 dc.Gate
+	format013 dc.Gate
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
@@ -100,6 +101,9 @@ func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
 
 // Format012 sets the gate of the service and of every client; by default it is open.
 func Format012(g dc.Gate) Option { return func(o *options) { o.format012 = g } }
+
+// Format013 sets that gate of the service; by default it is open.
+func Format013(g dc.Gate) Option { return func(o *options) { o.format013 = g } }
 
 // Groups has every new directory spread over n data groups.
 func Groups(n int) Option { return func(o *options) { o.groups = n } }
@@ -152,7 +156,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, opt := range opts {
 		opt(&o)
 	}
-	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks, Format012: o.format012})}
+	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks, Format012: o.format012, Format013: o.format013})}
 	c.dir, c.between, c.line = t.TempDir(), o.between, o.line
 	began := time.Now()
 	for i := range n {

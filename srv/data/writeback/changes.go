@@ -203,7 +203,7 @@ func (c *Cache) CommitTimes(ctx context.Context, w file.Commit, a file.SetAttr) 
 func commitEntry(w file.Commit) *entry {
 	m := &command.DataCommit{
 		Ino: uint64(w.Ino), HasInline: w.Inline != nil, InlineOff: w.InlineOff, Inline: bytes.Clone(w.Inline),
-		Fold: w.Fold, FoldLen: w.FoldLen, Size: w.Size,
+		Fold: w.Fold, FoldLen: w.FoldLen, Size: w.Size, KeepSize: w.KeepSize,
 	}
 	if r := w.IfUnchanged; r.Version != 0 {
 		m.IfUnchanged = &command.DataRevision{Version: r.Version, Ctime: r.Ctime}

@@ -242,6 +242,8 @@ type Commit struct {
 	// IfUnchanged, unless it is zero, makes the commit fail with dc.Conflict if the file's bytes may have changed since
 	// that revision.
 	IfUnchanged Revision
+	// KeepSize keeps the pieces from extending the file. They must be zeros. It needs the format of 0.13.
+	KeepSize bool
 }
 
 // A Clone makes bytes [ToOff, ToOff+Len) of one file what bytes [FromOff, ...) of another are, sharing blocks.

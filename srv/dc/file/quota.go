@@ -36,6 +36,16 @@ func (q Quotas) Dirs() (dirs []Ino) {
 // Has tells whether dir is in the list.
 func (q Quotas) Has(dir Ino) bool { return slices.Contains(q.Dirs(), dir) }
 
+// With returns the list followed by those of others that it lacks.
+func (q Quotas) With(others Quotas) Quotas {
+	for _, dir := range others.Dirs() {
+		if !q.Has(dir) {
+			q += NewQuotas([]uint64{uint64(dir)})
+		}
+	}
+	return q
+}
+
 // An Amount is what a quota limits. Bytes leave out holes, and files are inodes of any type.
 type Amount struct{ Bytes, Files int64 }
 

@@ -6,6 +6,9 @@ type Revision struct {
 	Ctime   int64
 }
 
+// A Range is the bytes [From, To) of a file.
+type Range struct{ From, To int64 }
+
 // Revision gives the revision that the attributes belong to.
 func (a Attr) Revision() Revision { return Revision{a.Version, a.Ctime} }
 

@@ -77,7 +77,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
-		Auth: env.Auth, Worker: env.Worker,
+		Auth: env.Auth, Worker: env.Worker, Format013: env.Format013, SpillDir: env.Dir,
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	if err != nil {
@@ -122,8 +122,9 @@ func (b *set) dataService(env *tree.Env) *data.Service {
 		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
 		Format012: env.Format012, Spread: env.Gate(dataSpread), Full: env.Gate(fullFiles), Locks: env.Gate(fileLocks),
 		Leases: env.Gate(fileLeases), Trees: env.Gate(removedTrees), Repairs: env.Gate(mendedFiles),
-		Compact: data.CompactConfig{Blocks: b.data, Allowed: env.Gate(compactFiles)},
-		Planner: data.PlannerConfig{Fleet: b.data, Allowed: env.Gate(dataPlanner)},
+		Format013: env.Format013,
+		Compact:   data.CompactConfig{Blocks: b.data, Allowed: env.Gate(compactFiles)},
+		Planner:   data.PlannerConfig{Fleet: b.data, Allowed: env.Gate(dataPlanner)},
 		Access: data.AccessConfig{
 			Auth: env.Auth, Leaders: b.data, Now: env.Now,
 			Worker: func(id dc.NodeID) (worker, known bool) {

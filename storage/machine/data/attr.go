@@ -104,15 +104,15 @@ func (o *operation) setOwner(in *command.DataInode, c *command.DataSetAttr) {
 
 // truncate sets the size. A file with many extents beyond it shrinks in steps: more says that another is needed.
 func (o *operation) truncate(in *command.DataInode, size int64) (more bool) {
-	if size < in.Size {
+	if size <= in.Size { // fallocate may have put extents beyond the end
 		if to, cut := o.cutTail(in, size); cut {
-			size, more = to, true
+			size, more = min(to, in.Size), true
 		}
 		o.cutInline(in, size)
 	}
 	o.changes.modified(file.ChangeWrite, in)
+	o.nextVersion(in, file.Range{From: size, To: max(size, in.Size)})
 	in.Size = size
-	in.Version++
 	in.Mtime, in.Ctime = o.now, o.now
 	if o.who.GetUid() != 0 {
 		o.dropPrivileges(in)

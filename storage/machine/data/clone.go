@@ -59,7 +59,7 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 			o.setExtent(to, extent{off: lo - c.FromOff + c.ToOff, len: hi - lo, block: e.block, blockOff: e.blockOff + lo - e.off})
 		}
 	}
-	o.wrote(to, c.ToOff+n)
+	o.wrote(to, c.ToOff+n, file.Range{From: c.ToOff, To: c.ToOff + n})
 	o.put(to)
 	res := answer(to)
 	res.Offset = n

@@ -81,7 +81,7 @@ func (o *operation) compact(c *command.DataCompact) (*command.DataResult, error)
 		o.setExtent(in, e)
 	}
 	if len(moved) > 0 {
-		in.Version++ // who knows a version knows its extents; the times stay, as the bytes do
+		o.nextVersion(in) // who knows a version knows its extents; the times stay, as the bytes do
 		o.put(in)
 	}
 	return answer(in), nil

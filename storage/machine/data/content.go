@@ -49,7 +49,10 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 		}
 		o.place(in, p)
 	}
-	o.wrote(in, end)
+	if c.KeepSize {
+		end = c.Size
+	}
+	o.wrote(in, end, rangesOf(c)...)
 	timed := c.Times != nil && owns(in, o.who)
 	if timed {
 		in.Mtime = c.Times.Mtime
@@ -92,6 +95,7 @@ func (o *operation) append(c *command.DataAppend) (*command.DataResult, error) {
 		return nil, noInline(op, in)
 	}
 	if c.Block == nil {
+		o.punch(in, at, at+n) // what fallocate has put beyond the end
 		o.mergeInline(in, at, c.Inline)
 	} else {
 		o.blocks.learn([]*command.DataLocation{c.Block})
@@ -101,7 +105,7 @@ func (o *operation) append(c *command.DataAppend) (*command.DataResult, error) {
 		}
 		o.place(in, p)
 	}
-	o.wrote(in, at+n)
+	o.wrote(in, at+n, file.Range{From: at, To: at + n})
 	o.put(in)
 	res := answer(in)
 	res.Offset = at
@@ -149,10 +153,10 @@ func checkPieces(op string, in *command.DataInode, c *command.DataCommit) error 
 }
 
 // wrote notes that content was written up to end at most. The caller stores the inode.
-func (o *operation) wrote(in *command.DataInode, end int64) {
+func (o *operation) wrote(in *command.DataInode, end int64, changed ...file.Range) {
 	o.changes.modified(file.ChangeWrite, in)
 	in.Size = max(in.Size, end)
-	in.Version++
+	o.nextVersion(in, changed...)
 	in.Mtime, in.Ctime = o.now, o.now
 	if o.who.GetUid() != 0 {
 		o.dropPrivileges(in)

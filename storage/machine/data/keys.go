@@ -19,6 +19,7 @@ const (
 	kindGarbage = 'G' // node, block id -> time of deletion
 	kindHolders = 'H' // -> DataDelegations; only while there are any
 	kindInode   = 'I' // inode -> DataInode
+	kindUse     = 'J' // -> whether the cluster has used a trash; absent while the group does not know
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
 	kindPlanner = 'N' // -> "on" or "off"; without it the planner is off

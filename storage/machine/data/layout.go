@@ -2,6 +2,7 @@ package data
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"missingos/srv/dc/file"
@@ -77,8 +78,19 @@ func inheritLayout(dir, in *command.DataInode, by uint32) (changed bool) {
 
 // enterLayout follows an inode's new name in dir. The caller stores in.
 func (o *operation) enterLayout(dir, in *command.DataInode) {
-	if inheritLayout(dir, in, o.who.GetUid()) && (isDir(in) || in.Extents > 0) {
+	changed := inheritLayout(dir, in, o.who.GetUid())
+	// Below a mirror of the trash there can be layouts from settings that have not come along.
+	restored := o.new013 && in.TrashEntry != 0 && dir.TrashEntry != in.TrashEntry
+	if restored || changed && (isDir(in) || in.Extents > 0) {
 		o.queueRelayout(in, o.who.GetUid())
+	}
+}
+
+// raiseLayout is enterLayout for a name that no user has chosen, and so takes no copies away.
+func (o *operation) raiseLayout(dir, in *command.DataInode) {
+	const nobody = math.MaxUint32
+	if o.new013 && inheritLayout(dir, in, nobody) && (isDir(in) || in.Extents > 0) {
+		o.queueRelayout(in, nobody)
 	}
 }
 

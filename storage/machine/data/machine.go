@@ -125,6 +125,7 @@ func applyCommand(tx storage.Tx, body []byte, changes *changeRecorder) ([]byte, 
 type operation struct {
 	tx      storage.Tx
 	version uint32
+	new013  bool // DataCommand.Format_013
 	who     *command.DataCaller
 	now     int64
 	usage   *command.DataUsage
@@ -147,7 +148,7 @@ type operation struct {
 func newOperation(tx storage.Tx, c *command.DataCommand) *operation {
 	return &operation{
 		tx: tx, version: c.Version, who: c.GetCaller(), now: c.GetNow(), share: LoadShare(tx),
-		delegations: LoadDelegations(tx),
+		delegations: LoadDelegations(tx), new013: c.Format_013,
 	}
 }
 
@@ -188,6 +189,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.prune(op.Prune)
 	case *command.DataCommand_Expire:
 		return o.expire(op.Expire)
+	case *command.DataCommand_TrashUse:
+		return o.trashUse(op.TrashUse)
 	case *command.DataCommand_Repair:
 		return o.repair(op.Repair)
 	case *command.DataCommand_Forget:

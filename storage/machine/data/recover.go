@@ -115,6 +115,9 @@ func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []ui
 	u := o.space()
 	u.Seq += skippedInodes
 	tx.Delete(delegationsKey())
+	if LoadTrashUse(tx) == TrashNever { // a lost entry may have said otherwise, so the next leader asks again
+		tx.Delete(key(kindUse, 0))
+	}
 	tx.Set(epochKey(), encode(&command.DataLocks{Epoch: floor}))
 	if l.share.Spread() {
 		u.Seq = l.seq + skippedSpreadInodes

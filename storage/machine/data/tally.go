@@ -33,6 +33,10 @@ type Tally struct {
 	Linked []file.Linked
 	// Delegated is an inode that was met and that a node may have changed, or 0.
 	Delegated file.Ino
+	// QuotaDepth is the most quotas that hold in any counted directory which has one of its own.
+	QuotaDepth int
+	// File, if set, is called for each name of a file that is no directory.
+	File func(*command.DataInode)
 
 	delegations Delegations
 }
@@ -59,7 +63,9 @@ func (t *Tally) Walk(rd storage.Reader, stops []Stop, names int) []Stop {
 	}
 	for in := range inodes(rd, leaves) {
 		t.meet(in)
-		t.count(in)
+		if t.count(in); t.File != nil {
+			t.File(in)
+		}
 	}
 	return append(stops, elsewhere...)
 }
@@ -71,7 +77,9 @@ func (t *Tally) enter(rd storage.Reader, at Stop, stops []Stop) []Stop {
 	if !ok || dir.Nlink == 0 || at.In != 0 && file.Ino(dir.Parent) != at.In {
 		return stops // removed or moved since its name was read
 	}
-	t.meet(dir)
+	if t.meet(dir); hasQuota(dir.Settings) {
+		t.QuotaDepth = max(t.QuotaDepth, len(dir.Quotas)+1)
+	}
 	if len(at.After) == 0 {
 		t.Sum.Add(file.Tally{Files: 1, Dirs: 1})
 	}

@@ -256,6 +256,7 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 		dir.Nlink++
 	}
 	in.Parent, in.Name, in.Ctime = dir.Ino, name, o.now
+	o.raiseLayout(dir, in)
 	o.enter(dir, name, in)
 	o.changes.adopted(dir, name, in)
 	o.touch(dir)

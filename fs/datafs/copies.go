@@ -1,0 +1,160 @@
+package datafs
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A file that has left a tree with `replicas 1`, or shares blocks with a file there, gets its further copies in the
+// background. An fsync waits for the second (docs/design/blocks.md#layouts).
+
+const (
+	copiesTimeout = 3 * dc.OpTimeout // for which an fsync waits without progress
+	copiesPoll    = 50 * time.Millisecond
+	copiesAtOnce  = 64 // blocks that it waits for at a time
+)
+
+// A Replicator is a [Service] that tells which blocks lack a second copy. client.Data is one.
+type Replicator interface {
+	CanReplicate() bool
+	SingleCopies(ctx context.Context, ino file.Ino, ids []file.BlockID) ([]file.BlockID, error)
+}
+
+// copyChecks spares an fsync the look at all extents. It is under inode.mu.
+type copyChecks struct {
+	doubts uint64 // counts what may have given the file a block with one copy
+	passed uint64 // doubts+1 as of the last check that found none
+}
+
+// awaitCopies returns when each published block is on two nodes, unless the file is to have one copy. It goes on
+// beyond the deadline of ctx for as long as copies are being made.
+func (n *inode) awaitCopies(ctx context.Context) error {
+	service, ok := n.fs.cfg.Service.(Replicator)
+	if !ok || !service.CanReplicate() {
+		return nil
+	}
+	several, err := n.wantsSeveralCopies(ctx)
+	n.mu.Lock()
+	checks := n.copies
+	n.mu.Unlock()
+	if err == nil && several && checks.passed != checks.doubts+1 {
+		if err = n.awaitPages(ctx, service); err == nil {
+			n.mu.Lock()
+			n.copies.passed = max(n.copies.passed, checks.doubts+1)
+			n.mu.Unlock()
+		}
+	}
+	if errors.Is(err, dc.Stale) || errors.Is(err, dc.Denied) { // the file is gone, or no longer the caller's to read
+		return nil
+	}
+	return err
+}
+
+// wantsSeveralCopies waits for a layout that is still being passed down from the file's directories.
+func (n *inode) wantsSeveralCopies(ctx context.Context) (several bool, err error) {
+	if n.attr().Layout.Replicas() > 1 {
+		return true, nil
+	}
+	n.mu.Lock()
+	n.copies.doubts++
+	n.mu.Unlock()
+	err = pollCopies(ctx, func(ctx context.Context) (done bool, _ error) {
+		a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
+		several = a.Layout.Replicas() > 1
+		return several || err != nil || !n.fs.asksForSeveralCopies(ctx, a), err
+	})
+	if errors.Is(err, errNoProgress) {
+		err = dc.Errorf(dc.Unavailable, "fsync", n.ino.String(), "the file has one copy, and its directory's number "+
+			"has not reached it yet; try again, or write a replicas line to that directory's .dc/ctl")
+	}
+	return several, err
+}
+
+// asksForSeveralCopies goes by the nearest setting above a file. It says no if that cannot be read soon.
+func (f *FS) asksForSeveralCopies(ctx context.Context, a file.Attr) bool {
+	if a.Nlink == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, layoutTimeout)
+	defer cancel()
+	stat := func(ino file.Ino) (file.Attr, error) { return f.cfg.Service.Stat(ctx, ino, 0) }
+	for dir, err := range file.Climb(a.Parent, stat) {
+		if err != nil || dir.IsTrash {
+			return false
+		}
+		if dir.Settings.Replicas != 0 || dir.Ino == file.Root {
+			return dir.Settings.Replicas != 1 && !f.inTrash(ctx, dir).IsTrash
+		}
+	}
+	return false
+}
+
+// awaitPages waits for the blocks of all extents.
+func (n *inode) awaitPages(ctx context.Context, service Replicator) error {
+	c, _ := n.known()
+	for from := int64(0); ; from = c.To {
+		if c == nil || from < c.From || from >= c.To {
+			err := pollCopies(ctx, func(ctx context.Context) (bool, error) {
+				page, err := n.fs.cfg.Service.Content(ctx, n.ino, from)
+				c = &page
+				return true, err
+			})
+			if err != nil {
+				return err
+			}
+		}
+		var single []file.BlockID
+		for _, e := range c.Extents {
+			if len(e.Nodes) < 2 {
+				single = append(single, e.Block)
+			}
+		}
+		slices.SortFunc(single, file.BlockID.Compare)
+		if err := n.awaitBlocks(ctx, service, slices.Compact(single)); err != nil || c.To >= c.Attr.Size {
+			return err
+		}
+	}
+}
+
+func (n *inode) awaitBlocks(ctx context.Context, service Replicator, ids []file.BlockID) error {
+	for len(ids) > 0 {
+		asked := ids[:min(len(ids), copiesAtOnce)]
+		var left []file.BlockID
+		err := pollCopies(ctx, func(ctx context.Context) (done bool, err error) {
+			left, err = service.SingleCopies(ctx, n.ino, asked)
+			return len(left) < len(asked), err
+		})
+		if errors.Is(err, errNoProgress) {
+			return dc.Errorf(dc.Unavailable, "fsync", n.ino.String(),
+				"%d or more blocks are on one node only, and none has got a second copy in %s; see dcctl data status",
+				len(ids), copiesTimeout)
+		} else if err != nil {
+			return err
+		}
+		ids = append(left, ids[len(asked):]...)
+	}
+	return nil
+}
+
+var errNoProgress = errors.New("no progress")
+
+// pollCopies repeats a step until it is done, for copiesTimeout. Each has a deadline of its own.
+func pollCopies(ctx context.Context, step func(context.Context) (done bool, _ error)) error {
+	for began := time.Now(); time.Since(began) < copiesTimeout; time.Sleep(copiesPoll) {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			return dc.Wrap(ctx.Err(), "fsync", "")
+		}
+		dc.Progress(ctx)
+		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+		done, err := step(bounded)
+		if cancel(); done || err != nil {
+			return err
+		}
+	}
+	return errNoProgress
+}

@@ -1,0 +1,118 @@
+package datafs
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// fallocate reserves room in a quota by filling holes with extents that all lie in one block of zeros. They count like
+// any others, and overwriting them adds nothing (docs/design/quotas.md#reserving-room).
+
+// hasByteQuota tells whether any quota may limit the file's bytes.
+func (n *inode) hasByteQuota(ctx context.Context) bool {
+	_ = n.refresh(ctx) // the change itself reports what is wrong
+	return slices.ContainsFunc(n.limits(ctx, n.attr()).Dirs(), func(dir file.Ino) bool {
+		a, err := n.fs.statAbove(ctx, dir)
+		return err != nil || a.Settings.QuotaBytes > 0
+	})
+}
+
+// holes yields the bounds of the holes in [from, to), as far as c covers that.
+func holes(c *file.Content, from, to int64) iter.Seq2[int64, int64] {
+	return func(yield func(from, to int64) bool) {
+		at, end := from, min(to, c.To)
+		gap := func(to int64) bool {
+			before, after := min(to, max(c.InlineOff, at)), max(at, min(c.InlineEnd(), to))
+			if len(c.Inline) == 0 {
+				before, after = to, to
+			}
+			return (at >= before || yield(at, before)) && (after >= to || yield(after, to))
+		}
+		for _, e := range c.Extents {
+			if !gap(min(e.Off, end)) {
+				return
+			}
+			at = max(at, e.End())
+		}
+		gap(end)
+	}
+}
+
+// fillHoles fills the holes of [off, end). Before the format of 0.13, keepSize leaves out those beyond the file's end.
+func (n *inode) fillHoles(ctx context.Context, off, end int64, keepSize bool) error {
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	defer n.end()
+	if err := n.concerns(dc.FenceOf(ctx), n.publish(ctx)); err != nil {
+		return err
+	}
+	for off < end {
+		c, err := n.fs.cfg.Service.Content(ctx, n.ino, off)
+		if err != nil {
+			return err
+		}
+		if keepSize && n.fs.cfg.Format013.Check() != nil {
+			end = min(end, c.Attr.Size)
+		}
+		pieces, next := zeroPieces(&c, off, end)
+		commit := file.Commit{
+			Ino: n.ino, Mtime: nowNano(), Pieces: pieces, IfUnchanged: c.Attr.Revision(),
+			KeepSize: keepSize && end > c.Attr.Size,
+		}
+		if err := n.commitZeros(ctx, commit); err == nil {
+			off = next
+		} else if !errors.Is(err, dc.Conflict) { // otherwise another node has written, perhaps into a hole
+			return err
+		}
+	}
+	return nil
+}
+
+// zeroPieces cuts the first holes of [off, end) into the pieces of one commit, and tells where to go on.
+func zeroPieces(c *file.Content, off, end int64) (pieces []file.Piece, next int64) {
+	for from, to := range holes(c, off, end) {
+		for ; from < to; from += dc.MaxBlockBytes {
+			if len(pieces) == piecesCommit {
+				return pieces, from
+			}
+			pieces = append(pieces, file.Piece{Off: from, Len: min(to-from, dc.MaxBlockBytes)})
+		}
+	}
+	return pieces, c.To
+}
+
+// commitZeros stores a block of zeros for the pieces of c, and commits them. The caller has the turn.
+func (n *inode) commitZeros(ctx context.Context, c file.Commit) error {
+	var longest int64
+	for _, p := range c.Pieces {
+		longest = max(longest, p.Len)
+	}
+	if longest == 0 {
+		return nil
+	}
+	l, err := n.fs.cfg.Service.WriteDurable(n.withLayout(ctx), n.ino, make([]byte, longest))
+	if err != nil {
+		return err
+	}
+	c.Blocks = []file.Location{l}
+	for i := range c.Pieces {
+		c.Pieces[i].Block = l.Block
+	}
+	attr, err := n.fs.cfg.Service.Commit(ctx, c)
+	if errors.Is(err, dc.Conflict) {
+		n.fs.cfg.Service.DiscardBlocks(ctx, c.Blocks)
+	}
+	if err != nil {
+		return err
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.newsLocked(&c, attr)
+	return nil
+}

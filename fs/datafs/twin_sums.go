@@ -1,0 +1,74 @@
+package datafs
+
+import (
+	"bytes"
+	"hash/maphash"
+)
+
+// pageSums has checksums of pages in the place of twins. One cannot tell which bytes were stored to its page, but it
+// shows whether writing the page back whole would undo another writer's change.
+type pageSums map[pageKey]*sumRun
+
+// A sumRun has the checksums of neighbouring pages. 0 is none.
+type sumRun struct {
+	sums   [runPages]uint64
+	filled uint64 // as twin.filled, the latest
+}
+
+const runPages = 512
+
+var sumSeed = maphash.MakeSeed()
+
+// sumOf takes the beginning of a page, whose rest is zeros.
+func sumOf(page []byte) uint64 { return max(maphash.Bytes(sumSeed, bytes.TrimRight(page, "\x00")), 1) }
+
+// runOf returns the key of a page's run, and its place in that.
+func runOf(k pageKey) (pageKey, int64) {
+	i := k.off / pageBytes % runPages
+	return pageKey{k.view, k.off - i*pageBytes}, i
+}
+
+func (s pageSums) get(k pageKey) uint64 {
+	if first, i := runOf(k); s[first] != nil {
+		return s[first].sums[i]
+	}
+	return 0
+}
+
+// noteSumLocked follows a page that the kernel has filled with part, if it has a checksum or one is wanted. After a
+// write to the middle of the page the checksum is old, so that a store to that page is refused.
+func (t *twins) noteSumLocked(k pageKey, part run, wanted bool) {
+	if part.off != k.off || !wanted && t.sums.get(k) == 0 {
+		return
+	}
+	first, i := runOf(k)
+	if t.sums == nil {
+		t.sums = pageSums{}
+	}
+	if t.sums[first] == nil {
+		t.sums[first] = &sumRun{}
+	}
+	t.fills++
+	t.sums[first].sums[i], t.sums[first].filled = sumOf(part.data), t.fills
+}
+
+// forgetRange forgets the checksums of a mount's pages that meet [from, to).
+func (s pageSums) forgetRange(view *FS, from, to int64) {
+	for first, run := range s {
+		for i := range run.sums {
+			if off := first.off + int64(i)*pageBytes; first.view == view && off < to && off+pageBytes > from {
+				run.sums[i] = 0
+			}
+		}
+	}
+}
+
+// mergeBySum lays a page over the file's present bytes, and tells whether that could be done. sum is that of the page
+// as the kernel got it, or 0 if nobody else can have written since.
+func mergeBySum(present, page []byte, sum uint64) bool {
+	if sum == 0 || sumOf(present) == sum {
+		copy(present, page)
+		return true
+	}
+	return sumOf(page) == sum || bytes.Equal(present, page)
+}

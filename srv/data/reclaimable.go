@@ -1,0 +1,93 @@
+package data
+
+import (
+	"context"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+const (
+	// maxSharedPage is how many shared blocks and inodes a page names. It takes further ones to be freed.
+	maxSharedPage = 16_384
+	// allParts is the sum of all parts of something, less what rounding can lose.
+	allParts = 1 - 1e-9
+)
+
+// Reclaimable tells another group's leader what deleting a page of a tree would free.
+func (s *Service) Reclaimable(ctx context.Context, q *dcpb.DataTallyRequest) (*dcpb.DataReclaimableReply, error) {
+	const op = "trash"
+	r, _, err := s.admitTo(dc.VerbAdmin, op, q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if len(q.Stops) == 0 || len(q.Stops) > file.TallyPage {
+		return nil, dc.Errorf(dc.Invalid, op, "", "%d stops, allowed are 1 to %d", len(q.Stops), file.TallyPage)
+	}
+	return s.newCollector(r, &unreviewed{}).reclaimable(ctx, q.Stops)
+}
+
+// reclaimable looks at a page from the last stop on. It returns dc.WrongEpoch if that is not this group's to read.
+func (c *collector) reclaimable(ctx context.Context, stops []*dcpb.DataStop) (*dcpb.DataReclaimableReply, error) {
+	out := &dcpb.DataReclaimableReply{}
+	var files []file.Ino
+	var list *command.DataSnapshotList
+	err := c.r.Local(func(rd storage.Reader) error {
+		if last := file.Ino(stops[len(stops)-1].Ino); !data.LoadShare(rd).Free(last) {
+			return data.NotFree(last)
+		}
+		t := data.Tally{File: func(in *command.DataInode) { files = append(files, file.Ino(in.Ino)) }}
+		out.Rest, list = stopMessages(t.Walk(rd, stopsOf(stops), file.TallyPage)), data.SnapshotList(rd)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	shared := map[string]*dcpb.DataSharedSpace{}
+	for _, ino := range slices.DeleteFunc(files, c.s.openFiles(c.r.Group()).isOpen) {
+		review := &data.Review{}
+		if len(list.All) > 0 {
+			if review, err = c.place(ctx, data.Kept{Ino: ino}, list); err != nil {
+				return nil, err
+			}
+		}
+		if review == nil { // it is being changed
+			continue
+		}
+		err = c.r.Local(func(rd storage.Reader) error {
+			for ref := range data.References(rd, ino, review.Within) {
+				out.Bytes += addReference(shared, ref)
+			}
+			return ctx.Err()
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, space := range shared {
+		out.Shared = append(out.Shared, space)
+	}
+	return out, nil
+}
+
+// addReference notes a reference that would end, and returns the bytes that this frees.
+func addReference(shared map[string]*dcpb.DataSharedSpace, ref data.Reference) (freedBytes int64) {
+	space := shared[ref.Key]
+	if space == nil && (ref.Part >= allParts || len(shared) == maxSharedPage) {
+		return int64(ref.Part * float64(ref.Bytes))
+	}
+	if space == nil {
+		space = &dcpb.DataSharedSpace{Key: []byte(ref.Key), Bytes: ref.Bytes}
+		shared[ref.Key] = space
+	}
+	if space.Part += ref.Part; space.Part < allParts {
+		return 0
+	}
+	delete(shared, ref.Key)
+	return ref.Bytes
+}
