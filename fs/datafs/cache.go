@@ -3,6 +3,7 @@ package datafs
 import (
 	"bytes"
 	"context"
+	"errors"
 	"iter"
 	"slices"
 	"sort"
@@ -35,13 +36,19 @@ type blockCache struct {
 	ahead   chan struct{} // a token for each fetch that nobody waits for yet
 
 	mu     sync.Mutex
-	chunks map[chunkKey]*chunk
-	order  []*chunk // least recently fetched first
+	chunks []*chunk // least recently fetched first
 }
 
+// A chunkKey names the bytes [from, to) of a block.
 type chunkKey struct {
-	block file.BlockID
-	index int64
+	block    file.BlockID
+	from, to int64
+}
+
+// A part is a piece of an extent that lies in one chunk.
+type part struct {
+	file.Extent
+	own chunkKey // all that the extent has of that chunk
 }
 
 type chunk struct {
@@ -58,7 +65,7 @@ type chunk struct {
 var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
 
 func newBlockCache(blocks Content, node dc.NodeID) *blockCache {
-	c := &blockCache{blocks: blocks, node: node, chunks: map[chunkKey]*chunk{}, ahead: make(chan struct{}, maxFetches)}
+	c := &blockCache{blocks: blocks, node: node, ahead: make(chan struct{}, maxFetches)}
 	c.ctx, c.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(node)))
 	return c
 }
@@ -86,8 +93,8 @@ func (c *blockCache) background(do func(context.Context)) {
 }
 
 // parts cuts what extents have of [from, to) so that each part lies in one chunk.
-func parts(extents []file.Extent, from, to int64) iter.Seq[file.Extent] {
-	return func(yield func(file.Extent) bool) {
+func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
+	return func(yield func(part) bool) {
 		first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > from })
 		for _, e := range extents[first:] {
 			if e.Off >= to {
@@ -96,7 +103,9 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[file.Extent] {
 			for off, end := max(from, e.Off), min(to, e.End()); off < end; {
 				p := file.Extent{Off: off, Block: e.Block, BlockOff: e.BlockOff + off - e.Off, Nodes: e.Nodes}
 				p.Len = min(end-off, chunkBytes-p.BlockOff%chunkBytes)
-				if off += p.Len; !yield(p) {
+				start := p.BlockOff - p.BlockOff%chunkBytes
+				own := chunkKey{e.Block, max(start, e.BlockOff), min(start+chunkBytes, e.BlockOff+e.Len)}
+				if off += p.Len; !yield(part{p, own}) {
 					return
 				}
 			}
@@ -104,14 +113,31 @@ func parts(extents []file.Extent, from, to int64) iter.Seq[file.Extent] {
 	}
 }
 
-func keyOf(p file.Extent) chunkKey { return chunkKey{p.Block, p.BlockOff / chunkBytes} }
+// keyOf tells what is fetched for p. A worker is given only the bytes that the file has.
+func (c *blockCache) keyOf(p part) chunkKey {
+	if c.worker {
+		return p.own
+	}
+	from := p.BlockOff - p.BlockOff%chunkBytes
+	return chunkKey{p.Block, from, from + chunkBytes}
+}
 
-func (c *blockCache) isLocal(p file.Extent) bool { return slices.Contains(p.Nodes, c.node) }
+// findLocked returns a chunk that has p, or nil.
+func (c *blockCache) findLocked(p part) *chunk {
+	for _, ch := range c.chunks {
+		if k := ch.key; k.block == p.Block && k.from <= p.BlockOff && p.BlockOff+p.Len <= k.to {
+			return ch
+		}
+	}
+	return nil
+}
+
+func (c *blockCache) isLocal(p part) bool { return slices.Contains(p.Nodes, c.node) }
 
 // read puts what extents of ino have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
 func (c *blockCache) read(ctx context.Context, ino file.Ino, extents []file.Extent, off int64, dst []byte, begun func()) error {
 	type wanted struct {
-		part  file.Extent
+		part  part
 		chunk *chunk // nil: the part is on this node
 	}
 	var queue []wanted
@@ -139,7 +165,7 @@ func (c *blockCache) read(ctx context.Context, ino file.Ino, extents []file.Exte
 }
 
 // readPart fills dst with p, from its chunk if it has one.
-func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p file.Extent, ch *chunk, dst []byte) error {
+func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p part, ch *chunk, dst []byte) error {
 	if ch == nil {
 		n, err := c.blocks.ReadBlock(ctx, ino, p.Block, p.Nodes, p.BlockOff, dst)
 		return whole(p, n, err)
@@ -155,10 +181,13 @@ func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p file.Extent, 
 	if who, _ := dc.PrincipalOf(ctx); ch.err != nil && c.worker && ch.reader != who.Identity() { // another was refused
 		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
 	}
-	return whole(p, copy(dst, ch.data[min(p.BlockOff%chunkBytes, int64(len(ch.data))):]), ch.err)
+	if c.worker && errors.Is(ch.err, dc.NotFound) && ch.key != p.own { // it was fetched for another extent
+		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
+	}
+	return whole(p, copy(dst, ch.data[min(p.BlockOff-ch.key.from, int64(len(ch.data))):]), ch.err)
 }
 
-func whole(p file.Extent, got int, err error) error {
+func whole(p part, got int, err error) error {
 	if err == nil && int64(got) < p.Len {
 		return dc.Errorf(dc.Corrupt, "block.read", p.Block.String(),
 			"the block is shorter than the extent that refers to it")
@@ -167,10 +196,10 @@ func whole(p file.Extent, got int, err error) error {
 }
 
 // get finds the chunk of p or begins to fetch it.
-func (c *blockCache) get(ctx context.Context, ino file.Ino, p file.Extent) *chunk {
+func (c *blockCache) get(ctx context.Context, ino file.Ino, p part) *chunk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ch := c.chunks[keyOf(p)]
+	ch := c.findLocked(p)
 	if ch == nil {
 		ch = c.addLocked(p, false)
 		c.background(c.fetcher(ctx, ch, ino, p))
@@ -182,7 +211,7 @@ func (c *blockCache) get(ctx context.Context, ino file.Ino, p file.Extent) *chun
 // readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
 func (c *blockCache) readAhead(ctx context.Context, ino file.Ino, content *file.Content, from, to int64) int64 {
 	to = min(to, content.To)
-	var local []file.Extent
+	var local []part
 	count := 0
 	for p := range parts(content.Extents, from, to) {
 		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, ino, p) {
@@ -208,14 +237,14 @@ func (c *blockCache) readAhead(ctx context.Context, ino file.Ino, content *file.
 }
 
 // fetchAhead tells whether the chunk of p is here or on its way.
-func (c *blockCache) fetchAhead(ctx context.Context, ino file.Ino, p file.Extent) bool {
+func (c *blockCache) fetchAhead(ctx context.Context, ino file.Ino, p part) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.chunks[keyOf(p)] != nil {
+	if c.findLocked(p) != nil {
 		return true
 	}
 	now, awaited := time.Now(), 0
-	for _, ch := range c.order {
+	for _, ch := range c.chunks {
 		if now.Before(ch.awaited) {
 			awaited++
 		}
@@ -247,25 +276,24 @@ func (c *blockCache) goAhead(do func(context.Context)) {
 }
 
 // addLocked makes the chunk of p, in the place of the oldest that is not awaited if there are too many.
-func (c *blockCache) addLocked(p file.Extent, early bool) *chunk {
-	if len(c.order) >= maxChunks {
+func (c *blockCache) addLocked(p part, early bool) *chunk {
+	if len(c.chunks) >= maxChunks {
 		now := time.Now()
-		c.dropLocked(c.order[slices.IndexFunc(c.order, func(ch *chunk) bool { return !now.Before(ch.awaited) })])
+		c.dropLocked(c.chunks[slices.IndexFunc(c.chunks, func(ch *chunk) bool { return !now.Before(ch.awaited) })])
 	}
-	ch := &chunk{key: keyOf(p), early: early, ready: make(chan struct{})}
-	c.chunks[ch.key], c.order = ch, append(c.order, ch)
+	ch := &chunk{key: c.keyOf(p), early: early, ready: make(chan struct{})}
+	c.chunks = append(c.chunks, ch)
 	return ch
 }
 
 func (c *blockCache) dropLocked(ch *chunk) {
-	if i := slices.Index(c.order, ch); i >= 0 {
-		delete(c.chunks, ch.key)
-		c.order = slices.Delete(c.order, i, i+1)
+	if i := slices.Index(c.chunks, ch); i >= 0 {
+		c.chunks = slices.Delete(c.chunks, i, i+1)
 	}
 }
 
 // fetcher returns what fetches the chunk of p for the reader of ctx. It may outlast that read.
-func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p file.Extent) func(context.Context) {
+func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p part) func(context.Context) {
 	if !c.worker {
 		return func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) }
 	}
@@ -281,7 +309,7 @@ func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p fil
 func (c *blockCache) fetch(ctx context.Context, ch *chunk, ino file.Ino, nodes []dc.NodeID) {
 	defer close(ch.ready)
 	buf := chunkBuffers.Get().(*[chunkBytes]byte)
-	n, err := c.blocks.ReadBlock(ctx, ino, ch.key.block, nodes, ch.key.index*chunkBytes, buf[:])
+	n, err := c.blocks.ReadBlock(ctx, ino, ch.key.block, nodes, ch.key.from, buf[:ch.key.to-ch.key.from])
 	if ch.data, ch.err = buf[:n], err; n < chunkBytes/2 {
 		ch.data = bytes.Clone(ch.data)
 		chunkBuffers.Put(buf)

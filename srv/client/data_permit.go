@@ -17,7 +17,7 @@ func (d *Data) Permit(ctx context.Context, a file.Access) (path string, err erro
 	err = d.query(ctx, a.Ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Permit(ctx, &dcpb.DataPermitRequest{
 			Header: h, Ino: uint64(a.Ino), Below: []byte(a.Name), Access: uint32(a.Want), Subtree: a.Subtree,
-			Block: a.Block, FileOff: a.Off, Snapshot: uint64(a.Snapshot),
+			Block: a.Block, FileOff: a.Off, BlockOff: a.BlockOff, BlockLen: a.BlockLen, Snapshot: uint64(a.Snapshot),
 		})
 		return err
 	})

@@ -52,6 +52,19 @@ type location struct {
 	unlisted bool   // the caller is on a worker, and may not list a directory on the way
 }
 
+// climbOnce is climb for one of several names. known has a location in each directory that was climbed from.
+func (c *accessCheck) climbOnce(ctx context.Context, link data.Link, known map[file.Ino]location) (location, error) {
+	if at, ok := known[link.Dir]; ok {
+		at.path = path.Join(path.Dir(at.path), link.Name)
+		return at, nil
+	}
+	at, err := c.climb(ctx, link)
+	if err == nil {
+		known[link.Dir] = at
+	}
+	return at, err
+}
+
 // climb goes from a name of the inode up to the root.
 func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _ error) {
 	names := []string{link.Name}

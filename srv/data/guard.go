@@ -3,7 +3,6 @@ package data
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
 
 	"missingos/srv/dc"
@@ -32,6 +31,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_List_FullMethodName:        user(s.onInode(file.MayRead)),
 		dcpb.Data_Open_FullMethodName:        user(guard.For(s.checkOpen)),
 		dcpb.Data_Content_FullMethodName:     user(ofWorkers(s.onInode(reading))),
+		dcpb.Data_Written_FullMethodName:     user(ofWorkers(s.onInode(reading))),
 		dcpb.Data_Readlink_FullMethodName:    user(s.onInode(file.AnyMode | file.MayRead)),
 		dcpb.Data_GetXattr_FullMethodName:    user(guard.For(s.checkGetXattr)),
 		dcpb.Data_ListXattr_FullMethodName:   user(s.onInode(file.AnyMode | file.MayRead)),
@@ -68,7 +68,7 @@ func (s *Service) Guard() guard.Table {
 
 		// A session of locks belongs to the node that began it. Those of opens and leases are random, and never shown.
 		dcpb.Data_Lock_FullMethodName:        {Class: guard.Node, Check: ofWorkers(guard.For(s.checkLock))},
-		dcpb.Data_KeepLocks_FullMethodName:   {Class: guard.Node, Check: ofWorkers(guard.For(checkKeepLocks))},
+		dcpb.Data_KeepLocks_FullMethodName:   {Class: guard.Node, Check: ofWorkers(guard.For(s.checkKeepLocks))},
 		dcpb.Data_AwaitRecall_FullMethodName: {Class: guard.Node},
 		dcpb.Data_Leases_FullMethodName:      {Class: guard.Node},
 		dcpb.Data_Report_FullMethodName:      {Class: guard.Node},
@@ -234,19 +234,6 @@ func (s *Service) checkClaim(ctx context.Context, c *guard.Call, q *dcpb.DataCla
 		return s.allow(ctx, c, useOf(q.Ino, writing))
 	}
 	return s.allow(ctx, c, useOf(q.Ino, reading))
-}
-
-// checkKeepLocks ends the session of a worker that claims locks although nobody there could hold any. A refusal would
-// leave the leader waiting for that session.
-func checkKeepLocks(ctx context.Context, c *guard.Call, q *dcpb.DataKeepLocksRequest) error {
-	if len(q.Held) == 0 {
-		return nil
-	}
-	if err := c.Busy(ctx); !errors.Is(err, dc.Denied) {
-		return err
-	}
-	q.End, q.Register = true, false
-	return nil
 }
 
 // checkLock lets a worker's daemon release locks and restate those that it has, since their users may be gone. The

@@ -14,9 +14,13 @@ func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.Blo
 	if q.Ino == 0 || len(q.Block) == 0 {
 		return dc.Errorf(dc.Denied, "block.read", "", "a worker must name the block and the file that has it")
 	}
-	return s.askLeader(ctx, c, file.Access{
+	a := file.Access{
 		Ino: file.Ino(q.Ino), Want: reading, Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
-	})
+	}
+	if s.cfg.Format013.Check() == nil { // a worker of 0.12 reads whole chunks of blocks
+		a.BlockOff, a.BlockLen = q.Off, q.Len
+	}
+	return s.askLeader(ctx, c, a)
 }
 
 func (s *Service) checkBlockPut(_ context.Context, c *guard.Call, q *dcpb.BlockPutRequest) error {

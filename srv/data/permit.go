@@ -61,7 +61,8 @@ func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.
 	}
 	name, err := s.permit(ctx, dc.GroupID(q.Header.GetGroup()), rpc.Principal(q.Header), file.Access{
 		Ino: file.Ino(q.Ino), Want: file.Rights(q.Access), Name: string(q.Below), Subtree: q.Subtree,
-		Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
+		Block: q.Block, Off: q.FileOff, BlockOff: q.BlockOff, BlockLen: q.BlockLen,
+		Snapshot: file.SnapshotID(q.Snapshot),
 	})
 	return &dcpb.DataPermitReply{Path: []byte(name)}, err
 }
@@ -132,8 +133,13 @@ func (c *accessCheck) load(rd storage.Reader) (err error) {
 	if c.inode, err = data.Inode(rd, a.Ino); err != nil {
 		return dc.Errorf(dc.Stale, "", a.Ino.String(), "the file has been removed")
 	}
-	c.links = data.Links(rd, c.inode, file.MaxLinksChecked)
-	c.hasBlock = len(a.Block) > 0 && data.HasBlock(rd, a.Ino, a.Off, a.Block)
+	names := file.MaxLinks
+	// Without a rule, any name that the caller can reach will do. Only a refusal needs all.
+	if !c.final && a.Snapshot == 0 && c.s.cfg.Access.Auth.Rules().Free(c.p, treeName) {
+		names = file.MaxLinksChecked
+	}
+	c.links = data.Links(rd, c.inode, names)
+	c.hasBlock = len(a.Block) > 0 && data.HasBlockRange(rd, a)
 	return nil
 }
 
@@ -146,7 +152,8 @@ func (c *accessCheck) judge(ctx context.Context) (string, error) {
 		return "", dc.Errorf(dc.Denied, "", a.Ino.String(), "uid %d may not %s it (%s)",
 			c.p.UID, c.refusedVerb(), permOf(c.inode))
 	case len(a.Block) > 0 && !c.hasBlock:
-		return "", dc.Errorf(dc.NotFound, "", a.Ino.String(), "the file does not have that block at offset %d", a.Off)
+		return "", dc.Errorf(dc.NotFound, "", a.Ino.String(),
+			"the file does not have that part of the block at offset %d", a.Off)
 	}
 	return name, nil
 }
@@ -193,8 +200,9 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 	var found bool
 	var shown, reached string
 	var unreachable error
+	dirs := map[file.Ino]location{}
 	for _, link := range c.links {
-		at, err := c.climb(ctx, link)
+		at, err := c.climbOnce(ctx, link, dirs)
 		if errors.Is(err, errDetached) {
 			continue
 		} else if err != nil {

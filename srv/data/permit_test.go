@@ -244,3 +244,25 @@ func TestPermitSeesModesThatAreNotWrittenBackYet(t *testing.T) {
 		g.expect("after chmod of "+closed, onWorker(), f, file.MayRead, "", dc.Denied)
 	}
 }
+
+func TestEveryNameOfAFileIsChecked(t *testing.T) {
+	t.Parallel()
+	g := newGuardedTree(t)
+	g.make("private", file.Dir|0o700)
+	ino := g.make("private/f", file.Regular|0o644)
+	for i := range 2 * file.MaxLinksChecked {
+		g.link(ino, fmt.Sprintf("private/a%03d", i))
+	}
+	g.link(ino, "private/z")
+	member := dc.Principal{UID: guardedUID, Node: 1}
+	g.policy.rules.Store(policy.MustNew(false, "deny user:1001 read /dc/data/private/z\n"))
+	g.expect("under a rule on its last name", member, ino, file.MayRead, "", dc.Denied)
+	g.policy.rules.Store(nil)
+	for i := 0; ; i++ { // names are stored by the inode numbers of their directories
+		if dir := fmt.Sprint("public", i); g.make(dir, file.Dir|0o755) > g.inos["private"] {
+			g.link(ino, dir+"/f")
+			g.expect("reachable by its last name", onWorker(), ino, file.MayRead, "data/"+dir+"/f", nil)
+			return
+		}
+	}
+}

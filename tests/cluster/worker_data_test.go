@@ -29,7 +29,7 @@ func init() {
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
 			"Data/Configure", "Data/Changes",
 			"Data/TakeSnapshot", "Data/DropSnapshot", "Data/Snapshots", "Data/ReadSnapshot",
-			"Data/CloneTree", "Data/Quota",
+			"Data/CloneTree", "Data/Quota", "Data/Written",
 		},
 		whileBusy: {
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
@@ -39,7 +39,7 @@ func init() {
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
-			"Data/SnapshotStep",
+			"Data/SnapshotStep", "Data/Reclaimable",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},
@@ -167,6 +167,7 @@ func readRequests(ino uint64) map[string]proto.Message {
 	return map[string]proto.Message{
 		"Data/Open":     &dcpb.DataOpenRequest{Ino: ino}, // asks for no access at all
 		"Data/Content":  &dcpb.DataContentRequest{Ino: ino},
+		"Data/Written":  &dcpb.DataWrittenRequest{Ino: ino},
 		"Data/GetXattr": &dcpb.DataXattrRequest{Ino: ino, Name: []byte("user.a")},
 		"Data/Permit":   &dcpb.DataPermitRequest{Ino: ino, Access: uint32(file.MayRead)},
 	}

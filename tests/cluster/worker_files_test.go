@@ -72,11 +72,19 @@ func TestFilesOnAWorkerAndUnderAPolicy(t *testing.T) {
 	m.c.Login(workerNode, aliceUID, "alice")
 	t.Run("posix", m.posix)
 	t.Run("user", m.user)
+	t.Run("parts of blocks", m.partsOfBlocks)
 	t.Run("policy", m.policy)
 	t.Run("root as a user", m.rootAsUser)
 	if blocks, err := m.c.Node(workerNode).CollectNow(t.Context()); blocks != 0 || err != nil {
 		t.Errorf("the worker had %d blocks: %v", blocks, err)
 	}
+}
+
+// partsOfBlocks has the worker read two files that have different parts of the same blocks.
+func (m *workerMounts) partsOfBlocks(t *testing.T) {
+	m.sh(t, aliceUID, `cd $M; mkdir parts; cd parts; seq 500000 > whole; echo clone whole cut > .dc/ctl
+		truncate -s 2500001 cut; head -c 9000 /dev/zero | dd of=cut seek=70001 oflag=seek_bytes conv=notrunc status=none
+		cmp cut $W/parts/cut; cmp whole $W/parts/whole`, "")
 }
 
 func (m *workerMounts) posix(t *testing.T) {

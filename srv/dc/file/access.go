@@ -50,13 +50,17 @@ type Access struct {
 	// Block, if set, must hold the file's byte at Off.
 	Block []byte
 	Off   int64
+	// BlockLen, if not 0, requires that the extent at Off covers so many bytes of Block from BlockOff on, as far as
+	// the block has them.
+	BlockOff int64
+	BlockLen uint32
 	// Snapshot, if set, makes it a use of the inode as it is in that snapshot.
 	Snapshot SnapshotID
 }
 
 // Limits of the check that a caller can reach a file.
 const (
-	MaxLinksChecked = 64              // names of one file
+	MaxLinksChecked = 64              // names of one file that are tried before all are read
 	MaxDepthChecked = 1 << 15         // directories above it
 	AncestorsTTL    = 3 * time.Second // how long a leader remembers directories of other groups
 )

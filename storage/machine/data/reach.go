@@ -66,13 +66,26 @@ func May(in *command.DataInode, who *command.DataCaller, want uint32) bool { ret
 
 // HasBlock tells whether the byte of a file at an offset lies in a block.
 func HasBlock(rd storage.Reader, ino file.Ino, off int64, block []byte) bool {
-	if off < 0 || off >= file.MaxFileBytes {
+	return HasBlockRange(rd, file.Access{Ino: ino, Off: off, Block: block})
+}
+
+// HasBlockRange tells whether a file has the part of a block that an access names.
+func HasBlockRange(rd storage.Reader, a file.Access) bool {
+	if a.Off < 0 || a.Off >= file.MaxFileBytes {
 		return false
 	}
-	before := storage.Span{Start: inoKey(kindExtent, ino, 0), End: extentKey(ino, off+1), Reverse: true}
+	before := storage.Span{Start: inoKey(kindExtent, a.Ino, 0), End: extentKey(a.Ino, a.Off+1), Reverse: true}
 	for k, v := range rd.Scan(before) {
 		e := loadExtent(k, v)
-		return e.end() > off && bytes.Equal(e.block, block)
+		if e.end() <= a.Off || !bytes.Equal(e.block, a.Block) {
+			return false
+		}
+		if a.BlockLen == 0 {
+			return true
+		}
+		row, _ := loadBlock(rd, e.block)
+		size, end := int64(row.GetSize()), e.blockOff+e.len
+		return e.blockOff <= a.BlockOff && (end == size || int64(a.BlockLen) <= end-a.BlockOff)
 	}
 	return false
 }

@@ -1,0 +1,108 @@
+package data_test
+
+import (
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"testing"
+	"time"
+
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/guard"
+	"missingos/srv/rpc"
+)
+
+func TestAWorkerReadsOnlyThePartOfABlockThatItsFileHas(t *testing.T) {
+	t.Parallel()
+	g, ctx := newGuardedTree(t), t.Context()
+	secret, part := g.make("secret", file.Regular|0o600), g.make("part", file.Regular|0o644)
+	cut := g.make("cut", file.Regular|0o644)
+	l, err := g.d.WriteBlock(ctx, secret, make([]byte, 30_000))
+	g.must(err)
+	_, err = g.d.Commit(ctx, file.Commit{
+		Ino: secret, Blocks: []file.Location{l}, Pieces: []file.Piece{{Len: 30_000, Block: l.Block}},
+	})
+	g.must(err)
+	for _, c := range []file.Clone{{To: part, FromOff: 10_000, Len: 10_000}, {To: cut, Len: 30_000}} {
+		c.From = secret
+		_, _, err = g.d.Clone(ctx, c)
+		g.must(err)
+	}
+	read := func(ino file.Ino, off int64, length uint32) error {
+		return g.c.Service.Guard()[dcpb.Block_Read_FullMethodName].Check(ctx, &guard.Call{
+			Who: onWorker(), Worker: true, Modes: true,
+			Request: &dcpb.BlockReadRequest{Block: l.Block.Bytes(), Ino: uint64(ino), Off: off, Len: length},
+		})
+	}
+	g.must(read(cut, 0, dc.MiB))
+	_, err = g.d.SetAttr(ctx, cut, file.SetAttr{Size: new(int64(100))})
+	g.must(err)
+	g.must(errors.Join(read(cut, 0, 100), read(part, 10_000, 10_000), read(part, 19_999, 1)))
+	for what, err := range map[string]error{
+		"what was cut off": read(cut, 0, 101), "only that": read(cut, 100, 1),
+		"before a cloned range": read(part, 9_999, 2), "after it": read(part, 19_999, 2),
+		"far after it": read(part, math.MaxInt64, 2), "before the block": read(part, -1, 20_000),
+	} {
+		if !errors.Is(err, dc.NotFound) {
+			t.Errorf("%s: got %v, want a refusal", what, err)
+		}
+	}
+}
+
+// oneJob is a cluster in which each worker runs one job of guardedUID.
+type oneJob struct{}
+
+func (oneJob) Logins(context.Context, []uint64) ([]*dcpb.AuthLogin, error) { return nil, nil }
+
+func (oneJob) Placed(_ context.Context, nodes []uint64) (all []*work.Placed, _ error) {
+	for _, n := range nodes {
+		owner := &work.Owner{Uid: guardedUID, Gid: guardedUID}
+		all = append(all, &work.Placed{Node: n, Job: 1, Name: "job", Owner: owner})
+	}
+	return all, nil
+}
+
+func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
+	t.Parallel()
+	const worker = 2
+	g := newGuardedTree(t)
+	g.make("d", file.Dir|0o755)
+	public, private := g.make("d/public", file.Regular|0o644), g.make("d/private", file.Regular|0o600)
+	ctx, cancel := context.WithCancel(t.Context())
+	records := guard.NewRecords(oneJob{}, time.Now)
+	var running sync.WaitGroup
+	running.Go(func() { records.Run(ctx) })
+	defer running.Wait()
+	defer cancel()
+	gate := guard.New(guard.Config{
+		Self: 1, Worker: func(context.Context) dc.NodeID { return worker }, Rules: g.policy.Rules, Records: records,
+		Audit: func(dc.AuditEvent) {},
+	})
+	g.must(gate.Add(g.c.Service.Guard()))
+	keep := func(q *dcpb.DataKeepLocksRequest) (out *dcpb.DataKeepLocksReply) {
+		q.Header = &dcpb.Header{Group: uint64(datatest.Group), Principal: rpc.PrincipalHeader(dc.System(worker))}
+		ctx, err := gate.Remote().Enter(ctx, dcpb.Data_KeepLocks_FullMethodName)
+		g.must(err)
+		g.must(gate.Remote().Admit(ctx, dcpb.Data_KeepLocks_FullMethodName, q))
+		wait(t, "an answer", func() bool { out, err = g.c.Service.KeepLocks(ctx, q); return err == nil })
+		return out
+	}
+	for _, session := range []uint64{1, 2} {
+		keep(&dcpb.DataKeepLocksRequest{Session: session, Register: true})
+	}
+	g.c.Meta.Resign()
+	g.c.Meta.Lead()
+	epoch := keep(&dcpb.DataKeepLocksRequest{Session: 1}).Epoch
+	for session, ino := range map[uint64]file.Ino{1: public, 2: private} {
+		held := []*dcpb.DataFileLock{{Ino: uint64(ino), Exclusive: true}}
+		out := keep(&dcpb.DataKeepLocksRequest{Session: session, Epoch: epoch, Claim: true, Number: 1, Held: held})
+		if out.Known != (ino == public) || out.Lost != (ino == private) {
+			t.Errorf("the claim of session %d is answered with %v", session, out)
+		}
+	}
+}
