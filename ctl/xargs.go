@@ -51,7 +51,7 @@ func xargs() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := &xargsOptions{}
 			fs.BoolVar(&o.null, "0", false, "items end with a NUL byte instead of a newline, as from find -print0")
-			fs.IntVar(&o.perTask, "n", 1, "give each task this many `lines`")
+			fs.IntVar(&o.perTask, "n", 1, "give each task up to this many `lines`")
 			fs.IntVar(&o.parallel, "parallel", 0, "run at most this many `tasks` at once (default: all that fit)")
 			fs.IntVar(&o.parallel, "P", 0, "short for --parallel `tasks`")
 			fs.IntVar(&o.retries, "retries", 0, "run a task that fails again, up to this many `times`")
@@ -92,6 +92,7 @@ type xargsRun struct {
 	template *commandTemplate
 	workdir  string // relative to the mount; empty if it is elsewhere
 	items    []string
+	starts   []int // the index of each task's first item, and then the number of items
 
 	state *xargsState
 	held  map[int]*taskResult // tasks that have ended and are not printed yet
@@ -108,6 +109,9 @@ func runXargs(ctx context.Context, env *Env, opts any, command []string) (err er
 	if r.area, err = newScratchArea(env, r.stateDir); err != nil {
 		return err
 	}
+	if r.template, err = newCommandTemplate(command, r.area.mount, r.perTask > 1); err != nil {
+		return usagef("xargs: %v", err)
+	}
 	err = until(ctx, func() (err error) {
 		r.items, err = readItems(env.Stdin, r.null)
 		return err
@@ -117,24 +121,27 @@ func runXargs(ctx context.Context, env *Env, opts any, command []string) (err er
 	} else if err != nil || len(r.items) == 0 {
 		return err
 	}
-	r.template = newCommandTemplate(command, r.area.mount)
+	r.starts = r.template.batches(r.items, r.perTask)
 	if dir, ok := belowMount(r.area.mount, "."); ok {
 		r.workdir = dir
 	}
 	r.out = newPrinter(env)
 	defer r.out.close()
+	if code := r.template.code; r.perTask > 1 && code != nil && code.hasList() {
+		r.out.sayf("warning: with -n, a {} that stands alone in a quoted text becomes all lines of a task in one word")
+	}
 	if r.state, err = openXargsState(env, r.area, r.identity(), r.resume); err != nil {
 		return err
 	}
 	return r.conclude(ctx, r.runJobs(ctx))
 }
 
-func (r *xargsRun) tasks() int { return (len(r.items) + r.perTask - 1) / r.perTask }
+func (r *xargsRun) tasks() int { return len(r.starts) - 1 }
 
 func (r *xargsRun) done() int { return r.state.Printed + len(r.held) }
 
 func (r *xargsRun) itemsOf(task int) []string {
-	return r.items[task*r.perTask : min((task+1)*r.perTask, len(r.items))]
+	return r.items[r.starts[task]:r.starts[task+1]]
 }
 
 // take prints all results whose turn has come with that of one task.

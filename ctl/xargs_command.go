@@ -1,10 +1,12 @@
 package ctl
 
 import (
+	"errors"
 	"fmt"
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -17,13 +19,30 @@ const (
 // A commandTemplate makes the command of a task from its items.
 type commandTemplate struct {
 	words  []string
-	script int    // the index of the word that a shell runs as code; -1 if there is none
-	mount  string // the caller's
+	script int          // the index of the word that a shell runs as code; -1 if there is none
+	code   *shellScript // that word
+	mount  string       // the caller's
 }
 
-func newCommandTemplate(command []string, mount string) *commandTemplate {
+// parallelPlaceholder matches the other replacement strings of GNU parallel, but not ${#} or Perl's s{/}{.}.
+var parallelPlaceholder = regexp.MustCompile(`(?:^|[^$\\}a-z]|[a-z]{3})(\{(?:\.|/|//|/\.|#|%)\})`)
+
+// newCommandTemplate refuses a command that would not do what it says. With batches, a task may have several items.
+func newCommandTemplate(command []string, mount string, batches bool) (_ *commandTemplate, err error) {
 	t := &commandTemplate{words: slices.Clone(viaShell(command)), mount: mount}
 	t.script = findScript(t.words)
+	for _, word := range command {
+		if m := parallelPlaceholder.FindStringSubmatch(word); m != nil {
+			return nil, fmt.Errorf("only {} is replaced, so all tasks would get the same text %s; "+
+				`use the shell, as in 'f={}; mv "$f" "${f%%.*}.txt"', or write {""%s there for that text`,
+				m[1], m[1][1:])
+		}
+	}
+	if t.script >= 0 && t.words[t.script] == placeholder { // the items are commands
+		if t.script = -1; batches {
+			return nil, errors.New("with -n, a shell's -c {} would run only the first line of each task; leave out -n")
+		}
+	}
 	switch {
 	case strings.Contains(strings.Join(command, " "), placeholder):
 	case len(t.words) > len(command):
@@ -36,13 +55,15 @@ func newCommandTemplate(command []string, mount string) *commandTemplate {
 			t.words[i] = inWord.ReplaceAllString(word, "${1}"+rootMark+"/")
 		}
 	}
-	return t
+	if t.script >= 0 {
+		t.code, err = parseScript(t.words[t.script], batches)
+	}
+	return t, err
 }
 
 var shells = []string{"sh", "ash", "bash", "dash", "ksh", "mksh", "zsh"}
 
-// findScript finds the argument of a shell's -c, also after a program such as env or timeout. A script that is only {}
-// does not count: it asks for the items to be run.
+// findScript finds the argument of a shell's -c, also after a program such as env or timeout.
 func findScript(words []string) int {
 	inShell, hasC := false, false
 	for i := 0; i < len(words); i++ {
@@ -53,8 +74,6 @@ func findScript(words []string) int {
 		case inShell && (strings.HasPrefix(word, "-") || strings.HasPrefix(word, "+")):
 			hasC = hasC || strings.Contains(word, "c")
 			i += strings.Count(strings.ToLower(word), "o") // each takes the name of an option
-		case hasC && word == placeholder:
-			return -1
 		case hasC:
 			return i
 		case word == "-c" || word == "--command":
@@ -89,9 +108,9 @@ func (t *commandTemplate) line(items []string) string {
 			words = append(words, t.quote(word))
 		case i == t.script:
 			for n, item := range items {
-				exports = append(exports, "export "+t.quote(fmt.Sprintf("DC_ARG%d=%s", n+1, t.mark(item)))+"; ")
+				exports = append(exports, "export "+t.quote(itemVariable(n+1)+t.mark(item))+"; ")
 			}
-			words = append(words, t.quote(bindScript(word, len(items))))
+			words = append(words, t.quote(t.code.bind(1, len(items))))
 		default:
 			for _, item := range items {
 				words = append(words, t.quote(strings.ReplaceAll(word, placeholder, t.mark(item))))
@@ -110,54 +129,5 @@ func (t *commandTemplate) quote(word string) string {
 	return "'" + strings.ReplaceAll(strings.ReplaceAll(word, "'", `'\''`), rootMark, root) + "'"
 }
 
-// bindScript replaces each {} of a script by the variables that hold the items, quoted to suit its place. If it
-// misjudges the place, the script gets wrong text, but still no item as code.
-func bindScript(script string, items int) string {
-	var out strings.Builder
-	closers := []string{""} // of the open constructs
-	for i := 0; i < len(script); {
-		rest, closer, n := script[i:], closers[len(closers)-1], 1
-		switch {
-		case strings.HasPrefix(rest, placeholder):
-			out.WriteString(itemVariables(closer, items))
-			i += len(placeholder)
-			continue
-		case closer != "" && strings.HasPrefix(rest, closer):
-			closers, n = closers[:len(closers)-1], len(closer)
-		case closer == "'" || closer == "\n":
-		case rest[0] == '\\':
-			n = min(2, len(rest))
-		case strings.HasPrefix(rest, "$(("):
-			closers, n = append(closers, "))"), 3
-		case strings.HasPrefix(rest, "$("):
-			closers, n = append(closers, ")"), 2
-		case rest[0] == '`':
-			closers = append(closers, "`")
-		case closer == `"`:
-		case rest[0] == '(':
-			closers = append(closers, ")")
-		case rest[0] == '"' || rest[0] == '\'':
-			closers = append(closers, rest[:1])
-		case rest[0] == '#' && (i == 0 || strings.ContainsAny(script[i-1:i], " \t\n;")):
-			closers = append(closers, "\n")
-		}
-		out.WriteString(rest[:n])
-		i += n
-	}
-	return out.String()
-}
-
-func itemVariables(closer string, items int) string {
-	form := `${DC_ARG%[1]d+"$DC_ARG%[1]d"}` // one word without quotes, and plain text in a here-document
-	switch closer {
-	case `"`, "))":
-		form = `${DC_ARG%d}`
-	case "'":
-		form = `'"$DC_ARG%d"'`
-	}
-	variables := make([]string, items)
-	for i := range variables {
-		variables[i] = fmt.Sprintf(form, i+1)
-	}
-	return strings.Join(variables, " ")
-}
+// itemVariable begins the assignment of the nth item of a task.
+func itemVariable(n int) string { return "DC_ARG" + strconv.Itoa(n) + "=" }

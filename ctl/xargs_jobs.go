@@ -34,6 +34,11 @@ func (r *xargsRun) identity() string {
 		item = r.template.mark(item)
 		fmt.Fprintf(sum, " %d:%s", len(item), item)
 	}
+	for task, start := range r.starts[:r.tasks()] {
+		if start != task*r.perTask { // where a batch is divided depends on the mount
+			fmt.Fprintf(sum, " %d", start)
+		}
+	}
 	return fmt.Sprintf("xargs-%.12x", sum.Sum(nil))
 }
 

@@ -34,12 +34,16 @@ func TestItemsOfXargs(t *testing.T) {
 // runTemplate runs a task's command as a node would, for a caller whose mount is /mnt/dc.
 func runTemplate(t *testing.T, command []string, items ...string) string {
 	t.Helper()
+	template, err := newCommandTemplate(command, "/mnt/dc", len(items) > 1)
+	if err != nil {
+		t.Fatalf("%q: %v", command, err)
+	}
 	cmd := exec.Command("/bin/sh")
-	cmd.Stdin = strings.NewReader(newCommandTemplate(command, "/mnt/dc").line(items))
+	cmd.Stdin = strings.NewReader(template.line(items))
 	cmd.Dir, cmd.Env = t.TempDir(), []string{"PATH=/usr/bin:/bin", "DC_ROOT=/dc", "LANG=C.UTF-8"}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Errorf("%q with %q: %v: %s", command, items, err, out)
+		t.Errorf("%q with %.200q: %v: %.200s", command, items[:min(len(items), 3)], err, out)
 	}
 	return string(out)
 }
@@ -59,9 +63,83 @@ func TestCommandsOfXargs(t *testing.T) {
 		{[]string{"sh", "-c", "{}"}, []string{"printf a; printf b"}, "ab"},
 		{[]string{"echo", "of=/mnt/dc/x", "/a/mnt/dc/"}, []string{"/mnt/dc/y"}, "of=/dc/x /a/mnt/dc/ /dc/y\n"},
 		{[]string{"echo /mnt/dc/x {}"}, []string{"/mnt/dc", "/mnt/dcx"}, "/dc/x /dc /mnt/dcx\n"},
+		{[]string{"printf '<%s>' {}.bak old/{} {}-{}"}, []string{"a", "b"}, "<a.bak><b.bak><old/a><old/b><a-a><b-b>"},
+		{[]string{`printf '<%s>' "{}" '{}' "my dir/{}"`}, []string{"a", "b"}, "<a><b><a><b><my dir/a><my dir/b>"},
+		{[]string{`printf '<%s>' "$(dirname {})/x{}"`}, []string{"a/1", "b/2"}, "<a/xa/1><b/xb/2>"},
+		{[]string{"echo \"$(echo {}.x)\" `echo y{}`"}, []string{"a", "b"}, "a.x b.x ya yb\n"},
+		{[]string{`for f in {}.x; do printf '<%s>' "$f"; done # > {}`}, []string{"a b", "c"}, "<a b.x><c.x>"},
+		{
+			[]string{"bash", "-c", `a=(/mnt/dc/{} $'\t{}\t'); printf '<%s>' "${a[@]}"`},
+			[]string{"a", "b"},
+			"</dc/a></dc/b><\ta\t><\tb\t>",
+		},
+		{[]string{`all="{}"; printf '<%s>' "got {}" "$all"`}, []string{"a", "b"}, "<got a b><a b>"},
+		{[]string{"cat <<E\nit's {}\nE"}, []string{"a", "b"}, "it's a b\n"},
+		{[]string{`printf %s "$(case x in x) printf '<%s>' '{}';; esac)" $HOME{} "${x:-{}}"`}, []string{"*"}, "<*>**"},
+		{[]string{"printf '\xe9%s' {}"}, []string{"a"}, "\xe9a"},
+		{[]string{`echo ${#} {"".} 's{/}{.}' {}`}, []string{"a"}, "0 {.} s{/}{.} a\n"},
 	} {
 		if got := runTemplate(t, c.command, c.items...); got != c.want {
 			t.Errorf("%q with %q: got %q, want %q", c.command, c.items, got, c.want)
+		}
+	}
+}
+
+func TestXargsRefusesCommandsThatWouldNotDoWhatTheySay(t *testing.T) {
+	for _, c := range []struct {
+		command []string
+		batches bool
+	}{
+		{[]string{"sort x > {}.out"}, true},
+		{[]string{`wc -l < "{}"`}, true},
+		{[]string{"f={}; rm $f.bak"}, true},
+		{[]string{`f="{}.bak"; rm $f`}, true},
+		{[]string{"cd {} && rm -r build"}, true},
+		{[]string{"[ -s {} ] || rm {}"}, true},
+		{[]string{"case {} in *.c) ;; esac"}, true},
+		{[]string{"xargs rm <<E\n{}.bak\nE"}, true},
+		{[]string{`timeout 5 sh -c "rm {}.bak"`}, true},
+		{[]string{`ssh host "rm {}.bak"`}, true},
+		{[]string{"sh", "-c", "{}"}, true},
+		{[]string{"rm {}.bak; fi"}, true},
+		{[]string{"cat <<'E'\n{}\nE"}, false},
+		{[]string{"echo ${}"}, false},
+		{[]string{"mv", "{}", "{.}.txt"}, false},
+		{[]string{"cp {} out/{/}"}, false},
+		{[]string{"sort {} > part{#}"}, false},
+	} {
+		_, err := newCommandTemplate(c.command, "/dc", c.batches)
+		if err == nil || !strings.Contains(err.Error(), "{}") {
+			t.Errorf("%q: got %v", c.command, err)
+		}
+	}
+}
+
+func TestBatchesThatDoNotFitAreDivided(t *testing.T) {
+	for _, c := range []struct {
+		command       []string
+		item          string
+		items, copies int
+	}{
+		{[]string{"/bin/echo {}"}, "1", 12_000, 1},
+		{[]string{"/bin/echo {}.a /mnt/dc/{}"}, strings.Repeat("x", 900), 2000, 2},
+		{[]string{`/bin/echo " {}"`}, strings.Repeat("x", 900), 300, 1},
+		{[]string{"/bin/echo", "{}", "{}{}"}, strings.Repeat("x", 60), 20_000, 2},
+	} {
+		template, err := newCommandTemplate(c.command, "/mnt/dc", true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		items, words := slices.Repeat([]string{c.item}, c.items), 0
+		starts := template.batches(items, len(items))
+		for task := range len(starts) - 1 {
+			words += len(strings.Fields(runTemplate(t, c.command, items[starts[task]:starts[task+1]]...)))
+		}
+		if words != c.items*c.copies || len(starts) > 6 {
+			t.Errorf("%q: %d words in the batches %v", c.command, words, starts)
+		}
+		if got := template.batches(items[:5], 2); !slices.Equal(got, []int{0, 2, 4, 5}) {
+			t.Errorf("%q: small batches begin at %v", c.command, got)
 		}
 	}
 }
@@ -73,8 +151,11 @@ func FuzzItemsStayText(f *testing.F) {
 	}
 	f.Add(string(everyByte))
 	f.Add("$(echo a) `echo b` $PATH /*  '; echo c; ' \"\\\nE\n{}\xc3'\x00\x00")
+	f.Add("a=({}) b \"$(c {})/{}\" `d \\`{}\\`` <<E\n{}\nE")
 	f.Fuzz(func(t *testing.T, input string) {
-		bindScript(input, 2)
+		if script, err := parseScript(input, true); err == nil {
+			script.bind(1, 2)
+		}
 		findScript(strings.Fields(input))
 		_, _ = readItems(strings.NewReader(input), false)
 		items, _ := readItems(strings.NewReader(input), true)
