@@ -26,6 +26,7 @@ type mapSpec struct {
 	Input       []string `json:"input,omitempty"`
 	InputList   string   `json:"input-list,omitempty"`
 	Split       string   `json:"split,omitempty"`
+	EndLines    bool     `json:"end-lines,omitempty"`
 	Map         string   `json:"map"`
 	Combine     *string  `json:"combine,omitempty"`
 	Reduce      *string  `json:"reduce,omitempty"`
@@ -88,6 +89,7 @@ func newMapRun(fs *flag.FlagSet) *mapRun {
 	fs.StringVar(&s.Reducers, "reducers", "", "`number` of reducers (default 1)")
 	fs.StringVar(&s.Output, "output", "", "create this `directory` with the outputs, instead of printing them")
 	fs.StringVar(&s.Split, "split", "", "the input of one mapper, a `size` (default 64M)")
+	fs.BoolVar(&s.EndLines, "end-lines", false, "add a newline to each input file that does not end with one")
 	fs.StringVar(&s.Memory, "memory", "", "memory limit of a task, a `size` (default 256M)")
 	fs.StringVar(&s.CPU, "cpu", "", "`cores` to reserve for a task (default 0.5)")
 	fs.StringVar(&s.Time, "timeout", "", "`time` limit of a task")

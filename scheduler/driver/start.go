@@ -44,6 +44,8 @@ type Task struct {
 	Secrets map[string][]byte `json:"-"`
 	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
 	ImageNote string
+	// Format013 tells whether the gate of 0.13 was open when the task started.
+	Format013 bool `json:",omitempty"`
 	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
 	RootID uint32 `json:",omitempty"`
 	// Adopted is set by the driver. It says that an earlier daemon has started the task.

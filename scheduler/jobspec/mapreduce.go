@@ -36,6 +36,7 @@ type MapReduce struct {
 	SplitBytes           int64
 	InputList            string
 	Output               string
+	EndLines             bool
 }
 
 // Scratch is the directory for the intermediate files of a job. It lies beside the output, where the owner may write.
@@ -47,6 +48,7 @@ func (m *MapReduce) keys() []key {
 	return []key{
 		{"input-list", text(&m.InputList, checkDataPath), "mapreduce: a file that names further inputs, one a line"},
 		{"split", scalar(amountForm, &m.SplitBytes, parseSplit, formatSplit), "mapreduce: the input of one mapper"},
+		{"end-lines", boolean(&m.EndLines), "mapreduce: add a newline to each input file that does not end with one"},
 		{"map", command(&m.Map), "mapreduce: the command that reads a split"},
 		{"combine", command(&m.Combine), "mapreduce: a command that reads the sorted output of each mapper"},
 		{"reduce", command(&m.Reduce), "mapreduce: the command that reads a range of the sorted lines"},

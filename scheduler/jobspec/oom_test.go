@@ -18,6 +18,8 @@ func TestOOMInASpec(t *testing.T) {
 		shebang + "#dc oom=report":  {false, true},
 		shebang + "#dc oom=fail":    {true, true},
 		"type: mapreduce\ninput: [/dc/data/in]\nmap: cat\noutput: /dc/data/out": {true, false},
+
+		"{type: mapreduce, input: /dc/data/in, map: cat, output: /dc/data/out, end-lines: true}": {true, true},
 	} {
 		sub := read(t, text)
 		if got := sub.Spec.FailsOnOOM(); got != want.fails {

@@ -29,6 +29,9 @@ type Submission struct {
 
 	// OOMLine is the line of the key oom, if Text has it.
 	OOMLine int
+
+	// EndLinesLine is likewise the line of end-lines.
+	EndLinesLine int
 }
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
@@ -64,6 +67,9 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if _, said := kept.seen["oom"]; said {
 		sub.OOMLine = p.seen["oom"].line
 	}
+	if _, said := kept.seen["end-lines"]; said {
+		sub.EndLinesLine = p.seen["end-lines"].line
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
@@ -74,6 +80,8 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 func (s *Submission) CheckFormat013(format013 dc.Gate) error {
 	if shut := format013.Check(); shut != nil && s.OOMLine != 0 {
 		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: oom: %w", s.OOMLine, shut)
+	} else if shut != nil && s.EndLinesLine != 0 {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: end-lines: %w", s.EndLinesLine, shut)
 	}
 	return nil
 }

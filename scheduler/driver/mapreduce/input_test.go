@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/klauspost/compress/zstd"
+	"github.com/ulikunitz/xz"
 )
 
 func gzipped(text string) string {
@@ -23,6 +24,18 @@ func gzipped(text string) string {
 }
 
 func zstded(text string) string { return string(zstd.EncodeTo(nil, []byte(text))) }
+
+func xzed(text string) string {
+	var b bytes.Buffer
+	w, _ := xz.WriterConfig{DictCap: 4096}.NewWriter(&b)
+	_, _ = io.WriteString(w, text)
+	w.Close()
+	return b.String()
+}
+
+// bzipped is "a\nb\n". Go has no writer for the format.
+const bzipped = "\x42\x5a\x68\x39\x31\x41\x59\x26\x53\x59\x3c\x85\x41\x12\x00\x00\x01\x41\x00\x00" +
+	"\x10\x30\x00\x20\x00\x30\xcc\x0c\x7a\x82\x71\x77\x24\x53\x85\x09\x03\xc8\x54\x11\x20"
 
 // inputs plans the job, and returns what each mapper would read.
 func (r *rig) inputs() (all []string) {
@@ -46,24 +59,27 @@ func (r *rig) inputs() (all []string) {
 
 func TestSplitsAreTheInputCutAtLineEnds(t *testing.T) {
 	words := []string{"\n", "\r\n", "a", "word\n", strings.Repeat("x", 70)}
-	packs := []func(string) string{strings.Clone, strings.Clone, gzipped, zstded}
-	for seed := range uint64(40) {
+	packs := []func(string) string{strings.Clone, strings.Clone, gzipped, zstded, xzed}
+	for seed := range uint64(160) {
 		random, r, want := rand.New(rand.NewPCG(seed, 0)), newRig(t), ""
 		r.SplitBytes = 1 + random.Int64N(100)
+		r.Format013, r.EndLines = seed%4 > 0, seed%4 == 3
 		for i := range 1 + random.IntN(12) {
 			text := ""
 			for range random.IntN(3) * random.IntN(6) {
 				text += words[random.IntN(len(words))]
 			}
 			r.write(fmt.Sprintf("in/%02d \"\n\xff", i), packs[random.IntN(len(packs))](text))
-			want += text
+			if want += text; r.EndLines && text != "" && !strings.HasSuffix(text, "\n") {
+				want += "\n"
+			}
 		}
 		splits := r.inputs()
 		if got := strings.Join(splits, ""); got != want {
 			t.Fatalf("seed %d: got %q, want %q", seed, splits, want)
 		}
-		for _, s := range splits[:len(splits)-1] {
-			if !strings.HasSuffix(s, "\n") {
+		for _, s := range splits[:max(0, len(splits)-1)] {
+			if s != "" && !strings.HasSuffix(s, "\n") { // a compressed file may be empty
 				t.Fatalf("seed %d: a split ends inside a line: %q", seed, splits)
 			}
 		}
@@ -86,6 +102,58 @@ split 3 of 4: /dc/data/in/4
 `
 	if diff := cmp.Diff(r.must(1)+r.must(2)+r.must(3)+r.must(4), want); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestCompressedFilesKeepTheirFirstLines(t *testing.T) {
+	r := newRig(t)
+	r.SplitBytes = 10
+	for i, packed := range []string{gzipped("1\n2\n"), bzipped, xzed("3\n4\n"), zstded("5\n6\n"), "BZh9\n"} {
+		r.write(fmt.Sprint("in/", i), packed)
+	}
+	if diff := cmp.Diff(r.inputs(), []string{"1\n2\n", "a\nb\n", "3\n4\n", "5\n6\n", "BZh9\n"}); diff != "" {
+		t.Error(diff)
+	}
+	if got, want := r.must(2), "split 1 of 5: /dc/data/in/1\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAMapperThatUnpacksGetsThePackedFile(t *testing.T) {
+	r := newRig(t)
+	r.write("in/a", bzipped)
+	for mapper, want := range map[string]string{"bzcat|wc": bzipped, "bzip2 -dc": bzipped, "bzip2 -9": "a\nb\n"} {
+		if r.Map = []string{mapper}; r.inputs()[0] != want {
+			t.Errorf("%s gets %q", mapper, r.inputs())
+		}
+	}
+}
+
+func TestInputThatIsProbablyMisreadGivesAWarning(t *testing.T) {
+	for _, c := range []struct {
+		files []string
+		split int64
+		says  string
+	}{
+		{[]string{"a", "b", "c"}, 100, "in/0 has no final newline"},
+		{[]string{"a\n", "bb", "c\n"}, 2, "in/1 has no final newline"},
+		{[]string{gzipped("a"), gzipped("b\n")}, 2, "in/0 has no final newline"},
+		{[]string{"PK\x03\x04"}, 100, "in/0 seems to be a zip archive"},
+		{[]string{"\xff\xfea\x00"}, 100, "in/0 seems to be text in UTF-16"},
+		{[]string{"a\n", "long line\nb", gzipped("")}, 2, ""},
+	} {
+		r, printed := newRig(t), ""
+		for i, text := range c.files {
+			r.write(fmt.Sprint("in/", i), text)
+		}
+		r.SplitBytes = c.split
+		splits, _ := ParseReport(r.must(0))
+		for n := range int(splits) {
+			printed += r.must(1 + n)
+		}
+		if !strings.Contains(printed, c.says) || strings.Count(printed, "warning") != min(1, len(c.says)) {
+			t.Errorf("%q: got %q, want %q", c.files, printed, c.says)
+		}
 	}
 }
 
@@ -125,8 +193,11 @@ func TestSplitsAreLocatedByTheirOwnBlocks(t *testing.T) {
 
 func TestDamagedOrChangedInputFails(t *testing.T) {
 	r := newRig(t)
-	for _, packed := range []string{gzipped("a\nb\n"), zstded("a\nb\n")} {
-		for size := magicBytes; size < len(packed); size++ {
+	for _, packed := range []string{gzipped("a\nb\n"), zstded("a\nb\n"), xzed("a\nb\n"), bzipped} {
+		for size := 4; size < len(packed); size++ {
+			if r.formatOf([]byte(packed[:min(size, magicBytes)])) == plainFormat { // less than its magic number
+				continue
+			}
 			r.write("in/a", packed[:size])
 			r.must(0)
 			r.fails(1, 1, "input /dc/data/in/a: ")

@@ -34,6 +34,8 @@ type Job struct {
 	Reducers                            int
 	SplitBytes, MemoryBytes             int64
 	OOMFile                             string // the file of the task's cgroup that counts OOM kills, if it has one
+	EndLines                            bool   // the end of a file ends its last line
+	Format013                           bool   // no node runs release 0.12 any more
 }
 
 // A task is one attempt.

@@ -25,8 +25,11 @@ const (
 // sides look for that newline, so the plan does not read the input.
 type cut struct {
 	Line   int64 // the offset of the file's line in inputsFile
-	Offset int64 // in the file; 0 if that is compressed
+	Offset int64 // in the file; 0 or unpackedEnd if that is compressed
 }
+
+// unpackedEnd is the offset of the last byte of a compressed file's text. Mappers of release 0.12 do not know it.
+const unpackedEnd = -1
 
 type planner struct {
 	*Job
@@ -108,14 +111,16 @@ func (p *planner) add(in input) error {
 	return err
 }
 
-// cutAfterLast cuts before the last byte of the previous file, which is usually a newline. The last byte of a
-// compressed file is out of the next mapper's reach, so such a split also takes the first line of the next file.
+// cutAfterLast cuts before the last byte of the previous file, which is usually a newline. While nodes may run
+// release 0.12, a split that ends with a compressed file also takes the first line of the next file.
 func (p *planner) cutAfterLast() error {
 	compressed, err := p.isCompressed(p.last)
 	if err != nil {
 		return err
 	}
-	if compressed {
+	if compressed && p.Format013 {
+		return p.cut(cut{p.lastLine, unpackedEnd})
+	} else if compressed {
 		return p.cut(cut{Line: p.line})
 	}
 	return p.cut(cut{p.lastLine, p.last.size - 1})
@@ -140,7 +145,7 @@ func (p *planner) isCompressed(in input) (bool, error) {
 	if _, err := io.ReadFull(f, head); err != nil {
 		return false, inputError(in.name, err)
 	}
-	return isGzip(head) || isZstd(head), nil
+	return p.formatOf(head) != plainFormat, nil
 }
 
 // report is the output of task 0, for the job's log and for [ParseReport].

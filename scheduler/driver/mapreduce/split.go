@@ -2,30 +2,16 @@ package mapreduce
 
 import (
 	"bufio"
-	"bytes"
-	"compress/gzip"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
-
-	"github.com/klauspost/compress/zstd"
 )
 
-const (
-	bufferBytes = 512 << 10
-	magicBytes  = 4
-)
-
-func isGzip(head []byte) bool { return bytes.HasPrefix(head, []byte("\x1f\x8b\x08")) }
-
-// isZstd also accepts a skippable frame, with which the files of pzstd begin.
-func isZstd(head []byte) bool {
-	return len(head) == magicBytes &&
-		(string(head) == "\x28\xb5\x2f\xfd" || head[0]&0xf0 == 0x50 && string(head[1:]) == "\x2a\x4d\x18")
-}
+const bufferBytes = 512 << 10
 
 // A split reads the lines of one mapper: it is the stream between two cuts, and the stream after the second.
 type split struct {
@@ -54,6 +40,12 @@ func (j *Job) openSplit(n int) (*split, error) {
 		list: list, body: j.stream(list, cuts[0], cuts[1]), rest: j.stream(list, cuts[1], cut{Line: math.MaxInt64}),
 		description: describe(j.stream(list, cuts[0], cuts[1]), n > 0),
 	}
+	if cuts[1].Offset == unpackedEnd { // the body has all of that file
+		if err := s.rest.nextPiece(); err != nil {
+			list.Close()
+			return nil, err
+		}
+	}
 	s.lines = bufio.NewReaderSize(s.body, bufferBytes)
 	return s, nil
 }
@@ -66,7 +58,7 @@ func describe(s *stream, afterCut bool) string {
 		if afterCut && (from > 0 || s.in.size == 1) {
 			from++
 		}
-		if afterCut = false; from == s.in.size {
+		if afterCut = false; from == s.in.size || s.start == unpackedEnd {
 			continue
 		}
 		if more++; more > 0 {
@@ -85,6 +77,12 @@ func describe(s *stream, afterCut bool) string {
 // skipLine drops the end of the line that belongs to an earlier split. It returns false if no line begins in this one.
 func (s *split) skipLine() (bool, error) {
 	err := copyLine(io.Discard, s.lines)
+	s.body.joined = "" // the mapper of that line reports it
+	if err == nil {
+		if _, err = s.lines.Peek(1); err == io.EOF && !s.body.endsLine() {
+			err = nil
+		}
+	}
 	if err == io.EOF {
 		return false, nil
 	}
@@ -95,11 +93,25 @@ func (s *split) copyTo(w io.Writer) error {
 	if _, err := s.lines.WriteTo(struct{ io.Writer }{w}); err != nil { // a ReadFrom would bypass the buffer
 		return err
 	}
-	s.body.close()
+	if s.body.close(); s.body.endsLine() {
+		return nil
+	}
+	s.rest.unfinished = s.body.unfinished
 	if err := copyLine(w, bufio.NewReader(s.rest)); err != io.EOF {
 		return err
 	}
 	return nil
+}
+
+// warn tells of input that the mapper probably has not read as it was meant.
+func (s *split) warn(w io.Writer) {
+	if name := cmp.Or(s.body.joined, s.rest.joined); name != "" {
+		fmt.Fprintf(w, "warning: %s has no final newline, so its last line continues in the next file; "+
+			"use end-lines to end it there\n", printable(name))
+	}
+	if s.body.foreign != "" {
+		fmt.Fprintf(w, "warning: %s, and the mapper gets its bytes as they are\n", s.body.foreign)
+	}
 }
 
 // copyLine copies up to and including a newline. It returns io.EOF if there is none.
@@ -119,102 +131,4 @@ func (s *split) close() {
 	s.body.close()
 	s.rest.close()
 	s.list.Close()
-}
-
-// A stream reads the unpacked input between two cuts.
-type stream struct {
-	job      *Job
-	list     *bufio.Reader
-	next, to cut
-
-	in         input // the current piece is its bytes from start to end
-	start, end int64
-	file       *os.File
-	section    *io.SectionReader
-	raw        *bufio.Reader
-	unpacked   io.Reader // nil between two pieces
-	zstd       *zstd.Decoder
-}
-
-func (j *Job) stream(list io.ReaderAt, from, to cut) *stream {
-	lines := io.NewSectionReader(list, from.Line, math.MaxInt64-from.Line)
-	return &stream{job: j, list: bufio.NewReader(lines), next: from, to: to, raw: bufio.NewReaderSize(nil, 64<<10)}
-}
-
-// nextPiece returns io.EOF after the last one.
-func (s *stream) nextPiece() error {
-	if s.next.Line > s.to.Line || s.next == s.to {
-		return io.EOF
-	}
-	line, err := s.list.ReadString('\n')
-	if err != nil {
-		return err
-	}
-	if _, err := fmt.Sscanf(line, inputFormat, &s.in.size, &s.in.inode, &s.in.name); err != nil {
-		return fmt.Errorf("the list of inputs is damaged: %v", err)
-	}
-	if s.start, s.end = s.next.Offset, s.in.size; s.next.Line == s.to.Line {
-		s.end = s.to.Offset
-	}
-	s.next = cut{Line: s.next.Line + int64(len(line))}
-	return nil
-}
-
-func (s *stream) Read(p []byte) (n int, err error) {
-	for n == 0 && err == nil {
-		if s.unpacked == nil {
-			if err := s.nextPiece(); err != nil {
-				return 0, err
-			}
-			err = s.openPiece()
-		} else if n, err = s.unpacked.Read(p); err == io.EOF {
-			err = s.closePiece()
-		}
-	}
-	if err != nil {
-		err = inputError(s.in.name, err)
-	}
-	return n, err
-}
-
-func (s *stream) openPiece() (err error) {
-	if s.file, err = s.job.openInput(s.in); err != nil {
-		return err
-	}
-	s.section = io.NewSectionReader(s.file, s.start, s.end-s.start)
-	s.raw.Reset(s.section)
-	s.unpacked = s.raw
-	switch head, err := s.raw.Peek(magicBytes); {
-	case err != nil && err != io.EOF:
-		return err
-	case s.start > 0:
-	case isGzip(head):
-		s.unpacked, err = gzip.NewReader(s.raw)
-		return err
-	case isZstd(head):
-		if s.zstd == nil {
-			if s.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1)); err != nil {
-				return err
-			}
-		}
-		s.unpacked = s.zstd
-		return s.zstd.Reset(s.raw)
-	}
-	return nil
-}
-
-func (s *stream) closePiece() error {
-	s.unpacked = nil
-	if read, _ := s.section.Seek(0, io.SeekCurrent); read < s.section.Size() {
-		return errChanged
-	}
-	return s.file.Close()
-}
-
-func (s *stream) close() {
-	s.file.Close()
-	if s.zstd != nil {
-		s.zstd.Close()
-		s.zstd = nil
-	}
 }

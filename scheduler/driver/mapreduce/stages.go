@@ -36,6 +36,7 @@ func (t *task) mapSplit(n, splits int) error {
 		}
 		return t.command(name, words, n, splits).run(feed, drain)
 	}
+	defer s.warn(t.stderr)
 	if t.Reducers == 0 {
 		return t.commit(t.partFile(n), func(w io.Writer) error { return run("map", t.Map, s.copyTo, copyTo(w)) })
 	}

@@ -22,7 +22,7 @@ func newRig(t *testing.T) *rig {
 	t.Setenv("LC_ALL", "C")
 	r := &rig{t, Job{
 		Root: t.TempDir(), Input: []string{"/dc/data/in"}, Output: "/dc/data/out", Scratch: "/dc/data/.scratch",
-		Map: []string{"cat"}, SplitBytes: 1 << 20, MemoryBytes: 1 << 20,
+		Map: []string{"cat"}, SplitBytes: 1 << 20, MemoryBytes: 1 << 20, Format013: true,
 	}}
 	r.write("in/empty", "")
 	return r
