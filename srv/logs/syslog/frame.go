@@ -7,11 +7,12 @@ import (
 )
 
 // A framer cuts a TCP stream into messages (RFC 6587). Each message may use either framing: one that begins with
-// "LENGTH <" is counted, and any other ends at a newline. A message of more than logs.MaxLineBytes comes in pieces.
+// "LENGTH <" is counted, and any other ends at a newline or a NUL. A message of more than logs.MaxLineBytes comes in
+// pieces.
 type framer struct {
 	counted  int  // bytes that are left of a counted message
 	midline  bool // a piece of a line has been returned
-	searched int  // so many bytes at the start of the input have no newline
+	searched int  // so many bytes at the start of the input have neither
 }
 
 // next returns the message that data begins with, and how many bytes it has used. That is 0 if it needs more.
@@ -32,7 +33,7 @@ func (f *framer) next(data []byte, atEOF bool) (message []byte, used int) {
 		return data[:n], n
 	}
 	data = data[:min(len(data), logs.MaxLineBytes)]
-	if end := bytes.IndexByte(data[f.searched:], '\n'); end >= 0 {
+	if end := bytes.IndexAny(data[f.searched:], "\n\x00"); end >= 0 {
 		end += f.searched
 		f.midline, f.searched = false, 0
 		return data[:end], end + 1

@@ -6,9 +6,10 @@ package syslog
 
 import (
 	"bytes"
-	"maps"
+	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 
 	gosyslog "github.com/leodido/go-syslog/v4"
 	"github.com/leodido/go-syslog/v4/rfc5424"
@@ -105,7 +106,7 @@ func (p *Parser) parse5424(message []byte) bool {
 		text = append(append(text, *m.MsgID...), ' ')
 	}
 	if m.StructuredData != nil {
-		text = appendElements(text, *m.StructuredData)
+		text = appendElements(text, structuredData(message))
 	}
 	if m.Message == nil {
 		p.text = bytes.TrimSuffix(text, []byte{' '})
@@ -115,12 +116,36 @@ func (p *Parser) parse5424(message []byte) bool {
 	return true
 }
 
-func appendElements(text []byte, elements map[string]map[string]string) []byte {
-	delete(elements, "timeQuality") // it describes the time stamp, which is left out
-	for _, id := range slices.Sorted(maps.Keys(elements)) {
-		text = append(append(text, '['), id...)
-		for _, name := range slices.Sorted(maps.Keys(elements[id])) {
-			text = strconv.AppendQuote(append(append(append(text, ' '), name...), '='), elements[id][name])
+// structuredData returns a message of RFC 5424 from its structured data on.
+func structuredData(message []byte) []byte {
+	const fieldsBefore = 6
+	fields := bytes.SplitN(message, []byte{' '}, fieldsBefore+1)
+	return fields[len(fields)-1]
+}
+
+var (
+	elementForm   = regexp.MustCompile(`^\[([^ \]]+)((?: [^=]+="(?:[^"\\]|\\(?s:.))*")*)\]`)
+	parameterForm = regexp.MustCompile(` ([^=]+)="((?:[^"\\]|\\(?s:.))*)"`)
+	unescaper     = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\]`, `]`)
+)
+
+// appendElements writes structured data that the library has found valid, sorted by name. The library's own result is a
+// map, and so has only the last value of a parameter that is repeated.
+func appendElements(text, data []byte) []byte {
+	var elements [][][]byte // each is a whole match, a name and a value
+	for e := elementForm.FindSubmatch(data); e != nil; e = elementForm.FindSubmatch(data) {
+		if data = data[len(e[0]):]; string(e[1]) != "timeQuality" { // it describes the time stamp, which is left out
+			elements = append(elements, e)
+		}
+	}
+	byName := func(a, b [][]byte) int { return bytes.Compare(a[1], b[1]) }
+	slices.SortStableFunc(elements, byName)
+	for _, e := range elements {
+		text = append(append(text, '['), e[1]...)
+		parameters := parameterForm.FindAllSubmatch(e[2], -1)
+		slices.SortStableFunc(parameters, byName)
+		for _, p := range parameters {
+			text = strconv.AppendQuote(append(append(append(text, ' '), p[1]...), '='), unescaper.Replace(string(p[2])))
 		}
 		text = append(text, "] "...)
 	}

@@ -25,6 +25,8 @@ func TestParseKeepsTheText(t *testing.T) {
 
 		`<10>1 - box app - ID9 [timeQuality tzKnown="1"][x@1 b="\"" a="1"] ` + "\ufeffhi": `crit box app: ID9 ` +
 			`[x@1 a="1" b="\""] hi`,
+		`<14>1 - - - - - [origin ip="b" x="\]\\" ip="a"][a] [not="data"]`: `info [a] ` +
+			`[origin ip="b" ip="a" x="]\\"] [not="data"]`,
 	} {
 		level, text := p.Parse([]byte(message))
 		if got := fmt.Sprintf("%s %s", level, text); got != want {
@@ -62,6 +64,16 @@ func TestBothFramingsInOneStream(t *testing.T) {
 		if got := split(stream, step); !slices.Equal(got, want) {
 			t.Errorf("in steps of %d: got %.12q", step, got)
 		}
+	}
+}
+
+func TestNULEndsAMessageThatIsNotCounted(t *testing.T) {
+	var f framer
+	if message, used := f.next([]byte("<1>a\x00<2>"), false); string(message) != "<1>a" || used != 5 {
+		t.Errorf("got %q and %d bytes", message, used)
+	}
+	if got, want := split("<1>a\n\x005 <1>\x00b", 1), []string{"<1>a", "<1>\x00b"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
