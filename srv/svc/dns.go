@@ -58,6 +58,7 @@ func (d *DNS) Answer(ctx context.Context, query *dns.Msg, overUDP bool) *dns.Msg
 	if reply.Rcode == dns.RcodeRefused && d.Upstream != nil {
 		return d.forward(ctx, query, overUDP)
 	}
+	reply.RecursionAvailable = d.Upstream != nil // without it, nslookup and host go on to the next server
 	reply.Authoritative = reply.Rcode == dns.RcodeSuccess || reply.Rcode == dns.RcodeNameError
 	if reply.Authoritative && len(reply.Answer) == 0 {
 		reply.Ns = []dns.RR{soa()} // it tells caches how long the absence holds (RFC 2308)

@@ -156,7 +156,7 @@ func TestOnlyNamesOutsideTheZoneGoToTheHostsServers(t *testing.T) {
 	if reply := ask("example.test."); len(reply.Answer) != 1 {
 		t.Errorf("a name outside the zone: %v", reply)
 	}
-	if reply := ask("none.svc.dc."); reply.Rcode != dns.RcodeNameError {
+	if reply := ask("none.svc.dc."); reply.Rcode != dns.RcodeNameError || !reply.RecursionAvailable {
 		t.Errorf("a name in the zone: %v", reply)
 	}
 	if err := server.Shutdown(); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"sync"
 
 	"github.com/miekg/dns"
@@ -40,13 +41,18 @@ func (d *DNS) Listen(address string) (*Listener, error) {
 		{PacketConn: udp, UDPSize: maxUDPBytes},
 		{Listener: netutil.LimitListener(tcp, maxConnections)},
 	}
+	shared := l.servesSandboxes()
 	busy := make(chan struct{}, maxQueries)
 	for _, s := range l.servers {
 		s.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
 			select {
 			case busy <- struct{}{}:
 				defer func() { <-busy }()
-				_ = w.WriteMsg(d.Answer(ctx, query, s.PacketConn != nil)) // the client asks again
+				reply := d.Answer(ctx, query, s.PacketConn != nil)
+				if from, err := netip.ParseAddrPort(w.RemoteAddr().String()); err == nil && reply.Authoritative {
+					reply.RecursionAvailable = reply.RecursionAvailable || shared && from.Addr().IsLoopback()
+				}
+				_ = w.WriteMsg(reply) // the client asks again
 			default:
 			}
 		})
@@ -65,6 +71,12 @@ func (d *DNS) Listen(address string) (*Listener, error) {
 
 // Address is the ip:port that it listens at.
 func (l *Listener) Address() string { return l.address }
+
+// servesSandboxes tells whether the listener has port 53 of every address, and so also that of the sandboxes' resolver.
+func (l *Listener) servesSandboxes() bool {
+	a, err := netip.ParseAddrPort(l.address)
+	return err == nil && a.Port() == dnsPort && a.Addr().IsUnspecified()
+}
 
 // Close closes the sockets and waits for the queries that are being answered.
 func (l *Listener) Close() {

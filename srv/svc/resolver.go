@@ -40,10 +40,7 @@ func NewResolver(d *DNS, public *Listener, cluster string, node dc.NodeID, log *
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", cluster, node))
 	r := &Resolver{dns: *d, log: log, ip: netip.AddrFrom4([4]byte{127, 1 + sum[0]%254, sum[1], 1 + sum[2]%254})}
 	r.dns.Upstream = r.hostServers
-	if public != nil {
-		a, err := netip.ParseAddrPort(public.Address())
-		r.shared = err == nil && a.Port() == dnsPort && a.Addr().IsUnspecified()
-	}
+	r.shared = public != nil && public.servesSandboxes()
 	return r
 }
 

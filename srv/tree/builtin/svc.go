@@ -22,11 +22,7 @@ func (b *set) svcTree() tree.Tree {
 	return tree.Tree{Name: "svc", Open: func(env *tree.Env) (_ tree.Parts, err error) {
 		b.services = svc.NewCache(env.Client, b.settings.DNS != "")
 		names := &svc.DNS{Lookup: b.services.Lookup, Node: func(name string) (string, bool) {
-			m, ok := env.Directory.Named(name)
-			if !ok {
-				m, ok = env.Directory.Named(strings.ToLower(name))
-			}
-			return m.Address, ok
+			return nodeAddress(env.Directory, name)
 		}}
 		var public *svc.Listener
 		if b.settings.DNS != "" {
@@ -102,4 +98,19 @@ func resolverExtension(r *svc.Resolver) driver.Extension {
 			}
 		},
 	}
+}
+
+// nodeAddress finds a node by a name in any case, as DNS demands (RFC 4343). An exact match goes first.
+func nodeAddress(nodes tree.Directory, name string) (address string, ok bool) {
+	for _, spelling := range []string{name, strings.ToLower(name)} {
+		if m, ok := nodes.Named(spelling); ok {
+			return m.Address, true
+		}
+	}
+	for _, m := range nodes.Members() {
+		if strings.EqualFold(m.Name, name) {
+			return m.Address, true
+		}
+	}
+	return "", false
 }
