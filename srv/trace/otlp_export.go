@@ -1,16 +1,11 @@
 package trace
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/hex"
-	"errors"
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -33,7 +28,6 @@ const (
 	MaxExportQueueBytes = 16 * dc.MiB
 
 	exportDelay        = 500 * time.Millisecond
-	exportTries        = 3
 	exportRequestSpans = 2048
 )
 
@@ -48,7 +42,8 @@ type exporter struct {
 	tasks          chan *span.Task
 	queue          chan exportRequest
 	queuedBytes    atomic.Int64
-	receiving      sync.Mutex // held by forwardReceived
+	overflowed     atomic.Bool // a request has found the queue full since the last one was taken
+	receiving      sync.Mutex  // held by forwardReceived
 
 	sent, dropped atomic.Uint64 // spans; an operation that is dropped before its spans are gathered counts as one
 }
@@ -226,15 +221,16 @@ func intAttribute(key string, value uint32) *commonpb.KeyValue {
 	return &commonpb.KeyValue{Key: key, Value: &commonpb.AnyValue{Value: v}}
 }
 
-// forwardReceived is forward for the spans of programs. They leave half of the queue to the daemon's own.
-func (e *exporter) forwardReceived(body []byte, spans int) {
+// forwardReceived is forward for the spans of programs. They leave half of the queue to the daemon's own. It returns
+// false if there is no room for them.
+func (e *exporter) forwardReceived(body []byte, spans int) bool {
 	e.receiving.Lock()
 	defer e.receiving.Unlock()
 	if e.queuedBytes.Load()+int64(len(body)) > MaxExportQueueBytes/2 || len(e.queue) >= cap(e.queue)/2 {
-		e.dropped.Add(uint64(spans))
-		return
+		return false
 	}
 	e.forward(body, spans)
+	return true
 }
 
 // forward queues an encoded request. It does not block.
@@ -247,60 +243,6 @@ func (e *exporter) forward(body []byte, spans int) {
 		}
 	}
 	e.queuedBytes.Add(-int64(len(body)))
+	e.overflowed.Store(true)
 	e.dropped.Add(uint64(spans))
-}
-
-// send posts the queued requests. It logs only when the collector begins to fail, and when it works again.
-func (e *exporter) send(ctx context.Context) {
-	defer e.client.CloseIdleConnections()
-	for failing := false; ; {
-		var r exportRequest
-		select {
-		case r = <-e.queue:
-		case <-ctx.Done():
-			return
-		}
-		retry, err := e.post(ctx, r.body)
-		for try := 1; retry && try < exportTries && pause(ctx, time.Duration(try)*time.Second); try++ {
-			retry, err = e.post(ctx, r.body)
-		}
-		e.queuedBytes.Add(-int64(len(r.body)))
-		if err == nil {
-			e.sent.Add(uint64(r.spans))
-		} else {
-			e.dropped.Add(uint64(r.spans))
-		}
-		if err != nil && !failing && ctx.Err() == nil {
-			e.s.cfg.Log.Warn("cannot export spans, and drops them", "err", err)
-		} else if err == nil && failing {
-			e.s.cfg.Log.Info("exporting spans again")
-		}
-		failing = err != nil
-	}
-}
-
-// retriedStatuses are those that OTLP lets a client retry.
-var retriedStatuses = []int{
-	http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
-}
-
-func (e *exporter) post(ctx context.Context, body []byte) (retry bool, err error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, e.url, bytes.NewReader(body))
-	if err != nil {
-		return false, err
-	}
-	r.Header.Set("Content-Type", protobufType)
-	r.Header.Set(exportedHeader, "1")
-	reply, err := e.client.Do(r)
-	if u, ok := errors.AsType[*url.Error](err); ok {
-		return true, u.Err // the URL may hold a secret
-	} else if err != nil {
-		return true, err
-	}
-	defer reply.Body.Close()
-	_, _ = io.Copy(io.Discard, io.LimitReader(reply.Body, 64*dc.KiB)) // so that the connection is used again
-	if reply.StatusCode/100 != 2 {
-		return slices.Contains(retriedStatuses, reply.StatusCode), fmt.Errorf("the collector answered %s", reply.Status)
-	}
-	return false, nil
 }

@@ -98,8 +98,8 @@ func (s *Service) receive(w http.ResponseWriter, r *http.Request, mediaType stri
 	}
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(otlpReadTimeout)) // else the listener's holds
 	body, err := readBody(r)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return 0, refuse(http.StatusRequestTimeout, "the body did not arrive within %s", otlpReadTimeout)
+	if errors.Is(err, os.ErrDeadlineExceeded) { // senders do not repeat a request after 408
+		return 0, refuse(http.StatusServiceUnavailable, "the body did not arrive within %s", otlpReadTimeout)
 	} else if err != nil {
 		return 0, err
 	}
@@ -108,12 +108,12 @@ func (s *Service) receive(w http.ResponseWriter, r *http.Request, mediaType stri
 		return 0, err
 	}
 	spans, rejected := convertOTLP(data, s.cfg.Node)
-	s.received.add(spans, p.UID)
 	if s.exporter != nil && r.Header.Get(exportedHeader) == "" && len(spans) > 0 {
-		if body, err := proto.Marshal(data); err == nil {
-			s.exporter.forwardReceived(body, len(spans))
+		if body, err := proto.Marshal(data); err == nil && !s.exporter.forwardReceived(body, len(spans)) {
+			return 0, refuse(http.StatusServiceUnavailable, "the queue for the collector is full; try again")
 		}
 	}
+	s.received.add(spans, p.UID)
 	return rejected, nil
 }
 

@@ -136,10 +136,15 @@ func TestStalledSendersDoNotHoldUpRootAndAreCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, began := start(t, Settings{}).services[1], time.Now()
 		for range maxOTLPRequests {
-			conn := &stalledConn{httptest.NewRecorder(), began.Add(time.Minute)}
+			recorder := httptest.NewRecorder()
+			conn := &stalledConn{recorder, began.Add(time.Minute)}
 			r := httptest.NewRequestWithContext(as(t, anonymous), http.MethodPost, OTLPPath, conn)
 			r.Header.Set("Content-Type", jsonType)
-			go s.ServeHTTP(conn, r)
+			go func() {
+				if s.ServeHTTP(conn, r); recorder.Code != http.StatusServiceUnavailable {
+					t.Errorf("a stalled sender got %d, which it would not repeat", recorder.Code)
+				}
+			}()
 		}
 		synctest.Wait()
 		if w := post(t, s, 0, []byte("{}"), jsonType); w.Code != 200 || time.Since(began) > 0 {
@@ -261,13 +266,67 @@ func TestACollectorThatHangsBlocksNothing(t *testing.T) {
 	s := start(t, Settings{OTLP: collector.URL}).services[1]
 	name := strings.Repeat("n", dc.MiB)
 	body := encoded(&tracepb.Span{TraceId: span.NewID().Bytes(), SpanId: []byte("12345678"), Name: name})
+	accepted := 0
 	for range 2 * MaxExportQueueBytes / dc.MiB {
-		if w := post(t, s, 0, body, protobufType); w.Code != 200 {
+		switch w := post(t, s, 0, body, protobufType); w.Code {
+		case http.StatusOK:
+			accepted++
+		case http.StatusServiceUnavailable: // the sender repeats it
+		default:
 			t.Fatal(w.Code)
 		}
 	}
 	sent, dropped := s.Exported()
-	if queued := s.exporter.queuedBytes.Load(); sent != 0 || dropped == 0 || queued > MaxExportQueueBytes/2 {
-		t.Errorf("%d sent, %d dropped, %d bytes queued", sent, dropped, queued)
+	queued := s.exporter.queuedBytes.Load()
+	if sent+dropped != 0 || queued != int64(accepted*len(body)) || queued > MaxExportQueueBytes/2 {
+		t.Errorf("of %d requests, %d spans are sent, %d dropped, and %d bytes queued", accepted, sent, dropped, queued)
 	}
+	if stored := len(s.received.spans); stored != accepted {
+		t.Errorf("%d spans are stored, and %d were accepted", stored, accepted)
+	}
+}
+
+// A fakeCollector answers requests in the same goroutine.
+type fakeCollector func(http.ResponseWriter)
+
+func (c fakeCollector) RoundTrip(*http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	c(w)
+	return w.Result(), nil
+}
+
+func TestExportObeysTheCollectorsReply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, began := start(t, Settings{OTLP: "http://127.0.0.1:1"}).services[1], time.Now()
+		var tries []time.Duration
+		s.exporter.client.Transport = fakeCollector(func(w http.ResponseWriter) {
+			switch tries = append(tries, time.Since(began)); {
+			case len(tries) == 1:
+				w.Header().Set("Retry-After", "40")
+				w.WriteHeader(http.StatusTooManyRequests)
+			case len(tries) < 8:
+				w.WriteHeader(http.StatusServiceUnavailable)
+			default:
+				_, _ = w.Write(exportResponse(1, false))
+			}
+		})
+		post(t, s, 0, spansJSON(span.NewID(), 1, 0, 2, 1, 3, 1), jsonType)
+		time.Sleep(10 * time.Minute)
+		synctest.Wait()
+		if sent, dropped := s.Exported(); sent != 2 || dropped != 1 || len(tries) != 8 {
+			t.Fatalf("%d sent and %d dropped in the tries %v", sent, dropped, tries)
+		}
+		if tries[1] != 40*time.Second || tries[7]-tries[6] < maxExportBackoff/2 {
+			t.Errorf("the tries were at %v", tries)
+		}
+	})
+}
+
+func FuzzPartialSuccess(f *testing.F) {
+	f.Add(exportResponse(3, false))
+	f.Fuzz(func(t *testing.T, response []byte) {
+		if rejected, _ := partialSuccess(response); rejected < 0 {
+			t.Errorf("%d spans are rejected", rejected)
+		}
+	})
 }

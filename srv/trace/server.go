@@ -93,10 +93,18 @@ func (v server) Find(_ context.Context, q *dcpb.TraceFindRequest) (*dcpb.TraceRe
 			kept[k.op.ID] = k
 		}
 	}
-	ops = slices.DeleteFunc(ops, func(op span.Op) bool { return kept[op.ID] != nil })
 	for _, k := range kept {
 		ops = append(ops, k.op)
 	}
+	for _, t := range tasks {
+		ops = append(ops, slices.DeleteFunc(t.Slowest(), func(op span.Op) bool { return !belongs(&op) })...)
+	}
+	listed := map[span.ID]bool{}
+	ops = slices.DeleteFunc(ops, func(op span.Op) bool {
+		again := listed[op.ID]
+		listed[op.ID] = true
+		return again
+	})
 	slices.SortFunc(ops, func(a, b span.Op) int { return cmp.Compare(b.Took, a.Took) })
 	for _, op := range ops[:min(len(ops), MaxTaskOps)] {
 		reply.Ops = append(reply.Ops, v.s.encodeOp(&op, c))

@@ -201,6 +201,40 @@ func TestATaskTraceLeavesOutOtherTasksAndAttemptsWithItsID(t *testing.T) {
 	})
 }
 
+func TestATaskKeepsItsSlowestOperationsWhateverOthersDo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, Settings{})
+		runTask := func(job string, ops int) {
+			task := &span.Task{Trace: span.NewID(), ID: span.NewSpanID(), Job: job, UID: ann}
+			c.spans(1).StartTask(task)
+			for i := range ops {
+				op := span.Op{ID: span.NewID(), UID: ann, Task: task, Took: time.Duration(i * 7 % ops)}
+				c.spans(1).RecordOp(&op)
+			}
+			c.spans(1).EndTask(task)
+		}
+		expect := func(kept int) {
+			t.Helper()
+			got, err := c.services[3].TaskTrace(as(t, ann), "first", 0)
+			if err != nil || len(got.Spans) != 1+kept {
+				t.Fatalf("got %d spans and %v, want the task and %d operations", len(got.Spans), err, kept)
+			}
+			for _, s := range got.Spans[1:] {
+				if s.Took < time.Duration(1000-kept) {
+					t.Errorf("an operation of %v is not among the %d slowest", s.Took, kept)
+				}
+			}
+		}
+		runTask("first", 1000)
+		runTask("busy", 2*span.MaxRecentOps)
+		expect(MaxTaskOps)
+		for range span.MaxWholeTasks {
+			runTask("short", 1)
+		}
+		expect(span.MinSlowestOps)
+	})
+}
+
 func TestParseFilter(t *testing.T) {
 	got, err := ParseFilter([]byte(`job=a,b user=root,7 node=n1 op=read slower=10ms errors format=json
 		path=/mnt/x/kv/t/ path=/dc path=data/a path="/dcx/a b"`), "/mnt/x")

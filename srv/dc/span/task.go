@@ -1,6 +1,7 @@
 package span
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,8 +21,9 @@ type Task struct {
 	Shim  uint32
 	Start Time
 
-	end atomic.Int64 // a Time; zero while it runs
-	ops atomic.Uint64
+	end     atomic.Int64 // a Time; zero while it runs
+	ops     atomic.Uint64
+	slowest slowestOps
 }
 
 // Ops returns how many operations the task has made.
@@ -43,6 +45,7 @@ type tasks struct {
 
 	mu      sync.Mutex
 	running map[*Task]bool
+	whole   []*Task // that have ended and still keep all their slowest operations, oldest first
 }
 
 // StartTask records that t runs: since t.Start, or from now if that is zero.
@@ -81,6 +84,10 @@ func (r *Recorder) EndTask(t *Task) {
 	r.tasks.mu.Lock()
 	defer r.tasks.mu.Unlock()
 	delete(r.tasks.running, t)
+	if r.tasks.whole = append(r.tasks.whole, t); len(r.tasks.whole) > MaxWholeTasks {
+		r.tasks.whole[0].slowest.trim()
+		r.tasks.whole = slices.Delete(r.tasks.whole, 0, 1)
+	}
 }
 
 // OnTaskEnd names a function that is told of each task that ends. It must not block.

@@ -1,0 +1,139 @@
+package trace
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"missingos/srv/dc"
+)
+
+const (
+	firstExportBackoff = time.Second
+	maxExportBackoff   = 30 * time.Second
+	maxRetryAfter      = 5 * time.Minute // that is obeyed
+)
+
+// retriedStatuses are those that OTLP lets a client retry.
+var retriedStatuses = []int{
+	http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
+}
+
+// An exportReply is what became of one try of a request.
+type exportReply struct {
+	err        error
+	rejected   int // spans, of a request that has succeeded
+	retry      bool
+	retryAfter time.Duration
+}
+
+// send posts the queued requests, and repeats each for as long as the queue has room. It logs only when the collector
+// begins to fail, and when it works again.
+func (e *exporter) send(ctx context.Context) {
+	defer e.client.CloseIdleConnections()
+	for failing, backoff := false, firstExportBackoff; ; {
+		var r exportRequest
+		select {
+		case r = <-e.queue:
+		case <-ctx.Done():
+			return
+		}
+		e.overflowed.Store(false)
+		var reply exportReply
+		for again := true; again; {
+			reply = e.post(ctx, r.body)
+			if reply.err != nil && !failing && ctx.Err() == nil {
+				e.s.cfg.Log.Warn("cannot export spans", "err", reply.err)
+			} else if reply.err == nil && failing {
+				e.s.cfg.Log.Info("exporting spans again")
+			}
+			if failing = reply.err != nil; !reply.retry {
+				backoff = firstExportBackoff
+				break
+			}
+			again = pause(ctx, max(reply.retryAfter, backoff/2+rand.N(backoff/2))) && !e.overflowed.Load()
+			backoff = min(2*backoff, maxExportBackoff)
+		}
+		e.queuedBytes.Add(-int64(len(r.body)))
+		dropped := r.spans
+		if reply.err == nil || reply.rejected > 0 {
+			dropped = min(reply.rejected, r.spans)
+		}
+		e.sent.Add(uint64(r.spans - dropped))
+		e.dropped.Add(uint64(dropped))
+	}
+}
+
+func (e *exporter) post(ctx context.Context, body []byte) exportReply {
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, e.url, bytes.NewReader(body))
+	if err != nil {
+		return exportReply{err: err}
+	}
+	r.Header.Set("Content-Type", protobufType)
+	r.Header.Set(exportedHeader, "1")
+	reply, err := e.client.Do(r)
+	if u, ok := errors.AsType[*url.Error](err); ok {
+		err = u.Err // the URL may hold a secret
+	}
+	if err != nil {
+		return exportReply{err: err, retry: true}
+	}
+	defer reply.Body.Close()
+	answer, _ := io.ReadAll(io.LimitReader(reply.Body, 64*dc.KiB)) // the status has said whether it was taken
+	if reply.StatusCode/100 != 2 {
+		return exportReply{
+			err:   fmt.Errorf("the collector answered %s", reply.Status),
+			retry: slices.Contains(retriedStatuses, reply.StatusCode), retryAfter: retryAfter(reply.Header),
+		}
+	}
+	if rejected, why := partialSuccess(answer); rejected > 0 {
+		return exportReply{rejected: rejected, err: fmt.Errorf("the collector rejected %d: %.200q", rejected, why)}
+	}
+	return exportReply{}
+}
+
+// retryAfter reads seconds or a date.
+func retryAfter(h http.Header) time.Duration {
+	text := h.Get("Retry-After")
+	if seconds, err := strconv.ParseUint(text, 10, 32); err == nil {
+		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
+	}
+	if at, err := http.ParseTime(text); err == nil {
+		return min(time.Until(at), maxRetryAfter)
+	}
+	return 0
+}
+
+// partialSuccess decodes an ExportTraceServiceResponse.
+func partialSuccess(response []byte) (rejected int, why []byte) {
+	partial, _ := protowire.ConsumeBytes(wireField(response, 1, protowire.BytesType))
+	count, _ := protowire.ConsumeVarint(wireField(partial, 1, protowire.VarintType))
+	why, _ = protowire.ConsumeBytes(wireField(partial, 2, protowire.BytesType))
+	return int(max(0, int64(count))), why
+}
+
+// wireField returns a message from the value of one of its fields on, or nil.
+func wireField(message []byte, want protowire.Number, wantType protowire.Type) []byte {
+	for len(message) > 0 {
+		number, kind, n := protowire.ConsumeField(message)
+		if n < 0 {
+			break
+		}
+		if number == want && kind == wantType {
+			_, _, tag := protowire.ConsumeTag(message)
+			return message[tag:n]
+		}
+		message = message[n:]
+	}
+	return nil
+}
