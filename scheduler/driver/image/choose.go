@@ -31,7 +31,7 @@ type search struct {
 	from   fs.FS
 	dir    string
 	read   int
-	others []string // the platforms that were passed over
+	others []string // the platforms and media types that were passed over
 	broken error    // the first blob that could not be read
 }
 
@@ -101,7 +101,7 @@ func (s *search) result(c *choice) (*choice, error) {
 // first goes through descriptors in order, and into those that are indexes. It gives nil if none fits.
 func (s *search) first(list []oci.Descriptor, depth int) *choice {
 	for _, d := range list {
-		if d.Platform != nil && !s.fits(*d.Platform) || depth >= maxIndexes {
+		if !s.knows(d.MediaType, manifestTypes) || d.Platform != nil && !s.fits(*d.Platform) || depth >= maxIndexes {
 			continue
 		}
 		var either struct {
@@ -118,7 +118,7 @@ func (s *search) first(list []oci.Descriptor, depth int) *choice {
 			continue
 		}
 		var config oci.Image
-		if either.ArtifactType == "" && s.load(either.Config, &config) && s.fits(config.Platform) {
+		if s.isImage(either.Manifest) && s.load(either.Config, &config) && s.fits(config.Platform) {
 			return &choice{layers: either.Layers, config: config.Config}
 		}
 	}
@@ -131,7 +131,7 @@ func (s *search) load(d oci.Descriptor, v any) bool {
 		s.broken = cmp.Or(s.broken, errors.New("its indexes have too many entries"))
 	}
 	if s.broken == nil {
-		s.broken = readJSON(s.from, blob(s.dir, d), v)
+		s.broken = readBlob(s.from, s.dir, d, v)
 	}
 	return s.broken == nil
 }
@@ -143,10 +143,43 @@ func (s *search) fits(p oci.Platform) bool {
 	if cmp.Or(p.OS, runtime.GOOS) == runtime.GOOS && arch == runtime.GOARCH && hasVariant(p.Variant) {
 		return true
 	}
-	if name := path.Join(p.OS, p.Architecture, p.Variant); !slices.Contains(s.others, name) {
+	s.passOver(path.Join(p.OS, p.Architecture, p.Variant))
+	return false
+}
+
+func (s *search) passOver(name string) {
+	if !slices.Contains(s.others, name) {
 		s.others = append(s.others, name)
 	}
+}
+
+// The media types that are read. Some tools leave the type out, or give one that says nothing.
+var (
+	vagueTypes    = []string{"", "application/json", "application/octet-stream"}
+	manifestTypes = []string{
+		oci.MediaTypeImageManifest, oci.MediaTypeImageIndex,
+		"application/vnd.docker.distribution.manifest.v2+json",
+		"application/vnd.docker.distribution.manifest.list.v2+json",
+	}
+	configTypes = []string{oci.MediaTypeImageConfig, "application/vnd.docker.container.image.v1+json"}
+)
+
+func (s *search) knows(mediaType string, known []string) bool {
+	if slices.Contains(known, mediaType) || slices.Contains(vagueTypes, mediaType) {
+		return true
+	}
+	s.passOver(mediaType)
 	return false
+}
+
+// isImage tells an image from a chart, a signature or the like. Some of those have an image's type of config.
+func (s *search) isImage(m oci.Manifest) bool {
+	if !s.knows(m.ArtifactType, configTypes) || !s.knows(m.Config.MediaType, configTypes) {
+		return false
+	}
+	return len(m.Layers) == 0 || slices.ContainsFunc(m.Layers, func(layer oci.Descriptor) bool {
+		return strings.Contains(layer.MediaType, "tar") || s.knows(layer.MediaType, nil)
+	})
 }
 
 // hasVariant tells whether the processor has the instructions of a variant of this architecture.

@@ -98,6 +98,41 @@ func TestTagAndPlatformChooseTheImage(t *testing.T) {
 	}
 }
 
+func TestEntriesThatAreNoImagesArePassedOver(t *testing.T) {
+	b := builder{fstest.MapFS{"i/oci-layout": {}}}
+	others := []string{
+		b.put("not JSON", `,"mediaType":"application/xml"`),
+		b.put(`{"config":`+b.put(`{}`, `,"mediaType":"application/vnd.cncf.helm.config.v1+json"`)+`}`, ""),
+		b.put(`{"config":`+b.put(`{}`, `,"mediaType":"`+oci.MediaTypeImageConfig+`"`)+`,"layers":[`+
+			b.put(`{}`, `,"mediaType":"application/vnd.dev.cosign.simplesigning.v1+json"`)+`]}`, ""),
+	}
+	b.MapFS["i/index.json"] = &fstest.MapFile{Data: []byte(index(others...))}
+	if _, err := choose(b, "i", ""); err == nil || !strings.Contains(err.Error(), "helm") {
+		t.Errorf("without an image: %v", err)
+	}
+	image := b.image("image", runtime.GOARCH, `,"mediaType":"`+oci.MediaTypeImageManifest+`"`)
+	b.MapFS["i/index.json"].Data = []byte(index(append(others, image)...))
+	if c, err := choose(b, "i", ""); err != nil || fmt.Sprint(c.config.Cmd) != "[image]" {
+		t.Errorf("got %+v, %v", c, err)
+	}
+}
+
+func TestAnEditedManifestOrConfigIsRefused(t *testing.T) {
+	b := builder{fstest.MapFS{"i/oci-layout": {}}}
+	image := b.image("image", runtime.GOARCH, "")
+	b.MapFS["i/index.json"] = &fstest.MapFile{Data: []byte(index(image))}
+	for name, f := range b.MapFS {
+		if !strings.Contains(name, "blobs") {
+			continue
+		}
+		f.Data = append(f.Data, ' ')
+		if _, err := choose(b, "i", strings.Split(image, `"`)[3]); err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("%s: got %v", name, err)
+		}
+		f.Data = f.Data[:len(f.Data)-1]
+	}
+}
+
 func TestUserIsLookedUpInTheImage(t *testing.T) {
 	from := layout(archive("etc/passwd->/accounts", "accounts=app:x:70:71::/srv:/bin/sh\n", "etc/group=web:x:80:app\n"))
 	img, err := NewStore(t.TempDir()).Get(t.Context(), from, "i", 0)

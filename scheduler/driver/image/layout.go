@@ -2,6 +2,7 @@ package image
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -29,6 +30,32 @@ func readJSON(from fs.FS, name string, v any) error {
 	}
 	defer f.Close()
 	if err := json.NewDecoder(io.LimitReader(f, maxJSONBytes)).Decode(v); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+// readBlob decodes a manifest or a config, which must be what its descriptor says.
+func readBlob(from fs.FS, dir string, d oci.Descriptor, v any) error {
+	name := blob(dir, d)
+	f, err := from.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(io.LimitReader(f, maxJSONBytes+1))
+	switch {
+	case err != nil:
+	case len(text) > maxJSONBytes:
+		err = fmt.Errorf("it exceeds the limit of %d MiB", maxJSONBytes/dc.MiB)
+	case d.Digest.Validate() != nil || d.Digest.Algorithm().FromBytes(text) != d.Digest:
+		err = errors.New("it does not have that digest; copy the image again")
+	case d.Size != 0 && d.Size != int64(len(text)):
+		err = fmt.Errorf("it has %d bytes, and its descriptor says %d", len(text), d.Size)
+	default:
+		err = json.Unmarshal(text, v)
+	}
+	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil

@@ -44,7 +44,7 @@ type Store struct {
 const (
 	rootDir    = "root"
 	configFile = "config" // written last
-	format     = 2        // of what is unpacked; images of another are unpacked again
+	format     = 3        // of what is unpacked; images of another are unpacked again
 	keepUnused = 24 * time.Hour
 )
 
