@@ -123,6 +123,9 @@ func Mount(cfg Config) (*Mounted, error) {
 		return nil, errors.Join(dc.Errorf(dc.Internal, "mount", path, "%w", err), m.Unmount(ctx))
 	}
 	log.Info("mounted", "path", path)
+	if err := fusecheck.Timeout(); err != nil {
+		log.Warn("FUSE requests have a timeout on this machine", "err", err)
+	}
 	return m, nil
 }
 

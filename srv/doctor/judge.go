@@ -72,7 +72,7 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		}
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
-	return append(findings, judgeContainment(nodes)...)
+	return slices.Concat(findings, judgeContainment(nodes), judgeIndexing(nodes))
 }
 
 // judgeContainment has no finding if no node contains its tasks.
@@ -144,14 +144,18 @@ func kernelSummary(nodes []*doctorpb.Facts) string {
 }
 
 func fuseFault(f *doctorpb.Facts) (Level, string, string) {
-	if f.FuseProblem == "" {
+	level, fault := Problem, f.FuseProblem
+	if fault == "" {
+		level, fault = Warning, f.FuseTimeout
+	}
+	if fault == "" {
 		return OK, "", ""
 	}
-	text, advice, _ := strings.Cut(f.FuseProblem, "; ")
+	text, advice, _ := strings.Cut(fault, "; ")
 	if advice == "" {
 		advice = "check the device /dev/fuse"
 	}
-	return Problem, text, strings.ToUpper(advice[:1]) + advice[1:] + "."
+	return level, text, strings.ToUpper(advice[:1]) + advice[1:] + "."
 }
 
 func cgroupFault(f *doctorpb.Facts) (Level, string, string) {

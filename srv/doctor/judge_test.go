@@ -50,6 +50,10 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 		"warning containment [n2 n3] no loop devices": func(f facts) {
 			f.Contains, f.ContainmentGaps = true, []string{"no loop devices; load them"}
 		},
+		"warning fuse [n2 n3] a timeout": func(f facts) { f.FuseTimeout = "a timeout; unset it" },
+		"warning updatedb [n2 n3] updatedb lists all of the cluster's files every day": func(f facts) {
+			f.Indexed = true
+		},
 		"problem fuse [n2 n3] no device": func(f facts) {
 			f.FuseProblem = "no device; make one"
 		},
@@ -157,4 +161,16 @@ func TestMeasuringLeavesNoFileAndReportsADirectoryThatIsGone(t *testing.T) {
 	if got := Machine(filepath.Join(dir, "gone")).Disk.Error; got != "no such file or directory" {
 		t.Errorf("a missing directory gives %q", got)
 	}
+}
+
+func FuzzUpdatedbConf(f *testing.F) {
+	f.Add("PRUNEFS=\"NFS fuse.sshfs\"\n# PRUNEFS=\"fuse.dc\"\nPRUNEPATHS=\"/dcx\"")
+	f.Fuzz(func(t *testing.T, conf string) {
+		if prunesMount("# " + strings.ReplaceAll(conf, "\n", " ")) {
+			t.Error("a comment counts")
+		}
+		if !prunesMount("PRUNEFS = \"nfs FUSE.dc\"\n"+conf) || !prunesMount("PRUNEPATHS=\"/tmp /dc\"\n"+conf) {
+			t.Error("the mount is not pruned")
+		}
+	})
 }

@@ -30,6 +30,10 @@ func Machine(dir string) *doctorpb.Facts {
 	if err := fusecheck.Check(); err != nil {
 		facts.FuseProblem = err.Error()
 	}
+	if err := fusecheck.Timeout(); err != nil {
+		facts.FuseTimeout = err.Error()
+	}
+	facts.Indexed = isIndexed()
 	state, err := unix.Adjtimex(&unix.Timex{})
 	facts.ClockSynchronized = err == nil && state != unix.TIME_ERROR
 	return facts

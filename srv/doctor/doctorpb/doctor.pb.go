@@ -86,6 +86,8 @@ type Facts struct {
 	Unreachable        []*Unreachable         `protobuf:"bytes,13,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	Contains           bool                   `protobuf:"varint,14,opt,name=contains,proto3" json:"contains,omitempty"`                                     // it contains its tasks: it is a worker, or the mode is enforce
 	ContainmentGaps    []string               `protobuf:"bytes,15,rep,name=containment_gaps,json=containmentGaps,proto3" json:"containment_gaps,omitempty"` // with contains; each is "fault; advice"
+	FuseTimeout        string                 `protobuf:"bytes,16,opt,name=fuse_timeout,json=fuseTimeout,proto3" json:"fuse_timeout,omitempty"`             // the kernel limits how long a request may wait: "fault; advice"
+	Indexed            bool                   `protobuf:"varint,17,opt,name=indexed,proto3" json:"indexed,omitempty"`                                       // updatedb is installed, and would walk the mount
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -223,6 +225,20 @@ func (x *Facts) GetContainmentGaps() []string {
 		return x.ContainmentGaps
 	}
 	return nil
+}
+
+func (x *Facts) GetFuseTimeout() string {
+	if x != nil {
+		return x.FuseTimeout
+	}
+	return ""
+}
+
+func (x *Facts) GetIndexed() bool {
+	if x != nil {
+		return x.Indexed
+	}
+	return false
 }
 
 type Disk struct {
@@ -399,7 +415,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\n" +
 	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\trpc.proto\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x91\x04\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xce\x04\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -417,7 +433,9 @@ const file_doctor_proto_rawDesc = "" +
 	"\x05peers\x18\f \x01(\rR\x05peers\x12;\n" +
 	"\vunreachable\x18\r \x03(\v2\x19.dc.doctor.v1.UnreachableR\vunreachable\x12\x1a\n" +
 	"\bcontains\x18\x0e \x01(\bR\bcontains\x12)\n" +
-	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\"\x9a\x02\n" +
+	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\x12!\n" +
+	"\ffuse_timeout\x18\x10 \x01(\tR\vfuseTimeout\x12\x18\n" +
+	"\aindexed\x18\x11 \x01(\bR\aindexed\"\x9a\x02\n" +
 	"\x04Disk\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x1b\n" +
 	"\tin_memory\x18\x02 \x01(\bR\binMemory\x12\x1d\n" +

@@ -81,7 +81,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
 	facts.Disk.Shortage = env.Disk().Shortage
 	if env.NoMount {
-		facts.FuseProblem = ""
+		facts.FuseProblem, facts.Indexed = "", false
 	}
 	if s.Tasks != nil {
 		facts.RunsTasks = true
