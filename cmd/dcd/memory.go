@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver"
 )
 
 // gcPercent is the collector's room, unless GOGC says otherwise. Most of a node's heap is Badger's buffers, which hold no pointers and are cheap to collect.
@@ -21,6 +23,10 @@ func limitMemory() {
 	}
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err == nil {
-		debug.SetMemoryLimit(int64(info.Totalram) * int64(info.Unit) / 2)
+		memory := int64(info.Totalram) * int64(info.Unit)
+		if limit := driver.OwnLimits().MemoryBytes; limit > 0 { // that of a container or a systemd unit
+			memory = min(memory, limit)
+		}
+		debug.SetMemoryLimit(memory / 2)
 	}
 }

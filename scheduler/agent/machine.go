@@ -4,9 +4,11 @@ import (
 	"maps"
 	"net"
 	"runtime"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -14,6 +16,11 @@ import (
 
 // A Machine describes this node to the scheduler. It is not safe for concurrent use.
 type Machine struct {
+	// Limits returns the limits of the tasks' cgroup, which an operator may change at any time. Optional.
+	Limits func() driver.Limits
+
+	limits     driver.Limits
+	limitsRead time.Time
 	name, host string
 	capacity   work.Amount
 	labels     map[string]string // given at the start
@@ -46,7 +53,7 @@ func (m *Machine) Offer(recorded map[string]string, draining bool) *work.Node {
 	}
 	maps.DeleteFunc(labels, func(_, v string) bool { return v == "" })
 	maps.Copy(labels, map[string]string{"node": m.name, "arch": runtime.GOARCH, "os": runtime.GOOS})
-	capacity := m.capacity
+	capacity := m.limitedCapacity()
 	for r := range work.Resources {
 		if said, err := jobspec.ParseAmount(r, labels[r.String()]); err == nil {
 			capacity[r] = said
@@ -54,4 +61,21 @@ func (m *Machine) Offer(recorded map[string]string, draining bool) *work.Node {
 	}
 	capacity[work.Slots] = min(capacity[work.Slots], dc.MaxNodeTasks)
 	return &work.Node{Name: m.name, Host: m.host, Capacity: capacity.Slice(), Labels: labels, Draining: draining}
+}
+
+// limitsKept is how long the limits of cgroups are not read again.
+const limitsKept = 5 * time.Second
+
+func (m *Machine) limitedCapacity() work.Amount {
+	if m.Limits != nil && time.Since(m.limitsRead) > limitsKept {
+		m.limits, m.limitsRead = m.Limits(), time.Now()
+	}
+	a := m.capacity
+	if m.limits.MemoryBytes > 0 {
+		a[work.Memory] = min(a[work.Memory], m.limits.MemoryBytes/10*9/dc.MiB)
+	}
+	if m.limits.Millicores > 0 {
+		a[work.CPU] = min(a[work.CPU], m.limits.Millicores)
+	}
+	return a
 }

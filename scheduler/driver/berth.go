@@ -25,7 +25,8 @@ type berth struct {
 	tree  Tree
 	tied  atomic.Bool
 
-	tracker Tracker // nil if there is none
+	tracker      Tracker // nil if there is none
+	reapedMicros int64   // the processor time of its earlier tasks, if it has no cgroup to count that
 }
 
 // A vacancy is a berth whose task has ended.

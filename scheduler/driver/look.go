@@ -131,7 +131,6 @@ func (p *Process) Usage() *work.Usage {
 	if u.CpuMicros > 0 && u.MemoryBytes > 0 {
 		return u
 	}
-	const tickMicros = 10_000 // USER_HZ is 100
 	u.CpuMicros, u.MemoryBytes = 0, 0
 	for _, pid := range pids {
 		s := stat(pid)

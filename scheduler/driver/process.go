@@ -33,7 +33,7 @@ type Process struct {
 	adopted   bool
 
 	started, done, wrote chan struct{}
-	pid                  atomic.Int64
+	pid, cpuMicros       atomic.Int64
 	aborted, silent      atomic.Bool
 	exit                 *shim.Exit // set before done is closed
 
@@ -124,6 +124,7 @@ func (p *Process) pids() []int {
 
 // hear takes in news until the task has ended or the connection has. It tells whether the shim waits for another task.
 func (p *Process) hear() (vacant bool) {
+	defer p.measureEnd()
 	for started := false; p.conn != nil; {
 		var n shim.News
 		if _, err := p.conn.Receive(&n); err != nil {

@@ -52,7 +52,11 @@ func (s *shim) start() (pid int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if s.Expendable && s.proc.WriteFile("oom_score_adj", []byte("1000"), 0) == nil {
+	score := "500" // when the node runs out of memory, the kernel is to kill a task and not the daemon
+	if s.Expendable {
+		score = "1000"
+	}
+	if s.proc.WriteFile("oom_score_adj", []byte(score), 0) == nil {
 		defer s.proc.WriteFile("oom_score_adj", []byte("0"), 0) // the task has inherited it
 	}
 	if s.Runtime != nil {

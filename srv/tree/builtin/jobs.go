@@ -128,6 +128,7 @@ func (b *set) tasksTree() tree.Tree {
 
 func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
+	machine.Limits = b.tasks.Limits
 	return agent.Start(agent.Config{
 		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Format013: env.Format013,
 		Offer: func() *work.Node {
