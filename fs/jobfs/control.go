@@ -1,6 +1,7 @@
 package jobfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,7 @@ func (r *room) control() synth.Dir {
 	}}
 	return synth.Static(k,
 		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", ctl)}},
-		synth.Named{Name: "ps", Node: table(k+"/ps", "job type phase desired running ready pending succeeded failed version owner submitted", r.ps)},
+		synth.Named{Name: "ps", Node: table(k+"/ps", psColumns, r.ps)},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)
 }
@@ -119,13 +120,17 @@ func (r *room) uidOf(ctx context.Context, name string) (uint32, error) {
 	return uint32(uid), nil
 }
 
+const psColumns = "job type phase desired running ready pending succeeded failed version owner submitted problem"
+
 func (r *room) ps() func(context.Context) ([]byte, error) {
 	after := ""
 	return func(ctx context.Context) (text []byte, err error) {
 		jobs, err := r.jobs.List(ctx, after, dc.MaxScanPage)
 		for _, j := range jobs {
 			after = j.Name
-			text = fmt.Appendln(text, j.Name, j.Type(), phase(j), j.Count, j.Running, j.Ready, j.Pending(), j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs))
+			text = fmt.Appendln(text, j.Name, j.Type(), phase(j), j.Count, j.Running, j.Ready, j.Pending(),
+				j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs),
+				cmp.Or(j.Health.GetProblem(), "-"))
 		}
 		return text, err
 	}

@@ -93,6 +93,12 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 	if s.OutOfMemory > 0 {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: s.OutOfMemory})
 	}
+	if h := s.Health; h.GetFailures() > 0 {
+		pairs = append(pairs, synth.Pair{Key: "failures", Value: h.Failures})
+	}
+	if h := s.Health; h.GetProblem() != "" {
+		pairs = append(pairs, synth.Pair{Key: "problem", Value: h.Problem}, synth.Pair{Key: "detail", Value: h.Detail})
+	}
 	return pairs, nil
 }
 

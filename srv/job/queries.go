@@ -28,6 +28,15 @@ func page(q *dcpb.JobsQuery) int {
 	return int(min(q.Limit, dc.MaxPlanSteps))
 }
 
+// nowMs is the time by which the health of jobs is judged.
+func (s *Service) nowMs(q *dcpb.JobsQuery) int64 {
+	t, _, err := s.admit("job.read", q.Header)
+	if err != nil {
+		return 0 // the query fails for the same reason
+	}
+	return t.replica.Clock()
+}
+
 // view runs fn on a linearizable view, with who asks.
 func (s *Service) view(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader, dc.Principal) error) error {
 	t, p, err := s.admit("job.read", q.Header)
@@ -82,10 +91,18 @@ func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term
 }
 
 // Get describes a job. A caller that may not read it can still look up its name, and gets only its attributes.
-func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (found *work.Job, err error) {
+// A job that is asked for by its id comes with its health.
+func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (*work.Job, error) {
+	nowMs := s.nowMs(q)
+	return s.get(ctx, q, func(rd storage.Reader, j *work.Job) { j.Health = job.Health(rd, j, nowMs) })
+}
+
+func (s *Service) get(
+	ctx context.Context, q *dcpb.JobsQuery, complete func(storage.Reader, *work.Job),
+) (found *work.Job, err error) {
 	defer func() { s.cfg.hidePrivate(rpc.Principal(q.Header), found) }()
 	if q.Job != 0 {
-		err = s.viewJob(ctx, q, func(_ storage.Reader, j *work.Job) { found = j })
+		err = s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) { found = j; complete(rd, j) })
 		return found, err
 	}
 	err = s.view(ctx, q, func(rd storage.Reader, p dc.Principal) (err error) {
@@ -99,12 +116,15 @@ func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (found *work.Job, 
 
 // List gives a page of the jobs that the caller may read.
 func (s *Service) List(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, error) {
-	list := &dcpb.JobsList{}
+	list, nowMs := &dcpb.JobsList{}, s.nowMs(q)
 	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
 		if err := s.cfg.Auth.Authorize(p, dc.VerbRead, tree); err != nil {
 			return err
 		}
 		list.Jobs = s.cfg.listReadable(rd, p, q.Name, page(q))
+		for _, j := range list.Jobs {
+			j.Health = job.Health(rd, j, nowMs)
+		}
 		s.cfg.hidePrivate(p, list.Jobs...)
 		return nil
 	})
@@ -202,7 +222,7 @@ func (s *Service) Await(ctx context.Context, q *dcpb.JobsQuery) (*work.Job, erro
 	if news != nil {
 		t.await(ctx, news, holdFor)
 	}
-	return s.Get(ctx, q)
+	return s.get(ctx, q, func(storage.Reader, *work.Job) {})
 }
 
 // Why says what keeps a job from being as desired.

@@ -234,7 +234,7 @@ func (x Dependency_On) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_On.Descriptor instead.
 func (Dependency_On) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{4, 0}
+	return file_work_proto_rawDescGZIP(), []int{5, 0}
 }
 
 type Task_State int32
@@ -292,7 +292,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8, 0}
+	return file_work_proto_rawDescGZIP(), []int{9, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -360,7 +360,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8, 1}
+	return file_work_proto_rawDescGZIP(), []int{9, 1}
 }
 
 type Control_Verb int32
@@ -442,7 +442,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17, 0}
+	return file_work_proto_rawDescGZIP(), []int{18, 0}
 }
 
 type Decision_What int32
@@ -512,7 +512,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21, 0}
+	return file_work_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type Outcome_What int32
@@ -567,7 +567,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22, 0}
+	return file_work_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type Look_At int32
@@ -628,7 +628,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30, 0}
+	return file_work_proto_rawDescGZIP(), []int{31, 0}
 }
 
 // A Job is one run of a name.
@@ -668,6 +668,7 @@ type Job struct {
 	Events        uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"`                                // number of its last Events
 	Reason        string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`                                 // why it ended early, or its update did
 	OutOfMemory   uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
+	Health        *Health                `protobuf:"bytes,43,opt,name=health,proto3" json:"health,omitempty"`                                 // only in replies to queries; it is never stored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -940,6 +941,74 @@ func (x *Job) GetOutOfMemory() uint32 {
 	return 0
 }
 
+func (x *Job) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+// Health says how a service or a cron job is doing, which its phase does not.
+type Health struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Failures      uint32                 `protobuf:"varint,1,opt,name=failures,proto3" json:"failures,omitempty"` // of a service's tasks, within restart.within; of a cron job's latest runs, in a row
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`    // the name of its alert; empty if all is well
+	Detail        string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Health) Reset() {
+	*x = Health{}
+	mi := &file_work_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Health) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Health) ProtoMessage() {}
+
+func (x *Health) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Health.ProtoReflect.Descriptor instead.
+func (*Health) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Health) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *Health) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *Health) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
 // A Freeze is a pause that ends by itself. It is set behind the gate of 0.12.
 type Freeze struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -953,7 +1022,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1034,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1047,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{1}
+	return file_work_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Freeze) GetForMs() int64 {
@@ -1020,7 +1089,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1032,7 +1101,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1045,7 +1114,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{2}
+	return file_work_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Owner) GetUid() uint32 {
@@ -1081,7 +1150,7 @@ type Signal struct {
 
 func (x *Signal) Reset() {
 	*x = Signal{}
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1162,7 @@ func (x *Signal) String() string {
 func (*Signal) ProtoMessage() {}
 
 func (x *Signal) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1175,7 @@ func (x *Signal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Signal.ProtoReflect.Descriptor instead.
 func (*Signal) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{3}
+	return file_work_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Signal) GetSerial() uint64 {
@@ -1141,7 +1210,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1222,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1235,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{4}
+	return file_work_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Dependency) GetName() string {
@@ -1214,7 +1283,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1295,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1308,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{5}
+	return file_work_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Shape) GetKind() Job_Kind {
@@ -1360,7 +1429,7 @@ type Stages struct {
 
 func (x *Stages) Reset() {
 	*x = Stages{}
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1441,7 @@ func (x *Stages) String() string {
 func (*Stages) ProtoMessage() {}
 
 func (x *Stages) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1454,7 @@ func (x *Stages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stages.ProtoReflect.Descriptor instead.
 func (*Stages) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6}
+	return file_work_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Stages) GetSplits() uint32 {
@@ -1427,7 +1496,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1508,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1521,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -1542,7 +1611,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1623,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1636,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -1735,7 +1804,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1816,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1829,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -1788,7 +1857,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1869,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1882,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Span) GetStart() int64 {
@@ -1840,7 +1909,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1921,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1934,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -1903,7 +1972,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +1984,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +1997,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Node) GetId() uint64 {
@@ -2027,7 +2096,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2108,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2121,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Event) GetWhat() string {
@@ -2095,7 +2164,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2176,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2189,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2154,7 +2223,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2235,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2248,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2206,7 +2275,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2287,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2300,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2263,7 +2332,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2344,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2357,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2345,7 +2414,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2426,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2439,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2408,7 +2477,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2489,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2502,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -2485,7 +2554,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2566,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2579,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -2569,7 +2638,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2650,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2663,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -2662,7 +2731,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2743,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2756,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -2804,7 +2873,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2816,7 +2885,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2829,7 +2898,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -2894,7 +2963,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2975,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +2988,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -2972,7 +3041,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3053,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3066,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -3106,7 +3175,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3118,7 +3187,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3131,7 +3200,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3197,7 +3266,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3209,7 +3278,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3222,7 +3291,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3280,7 +3349,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3361,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3374,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3348,7 +3417,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3429,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3442,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3412,7 +3481,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3424,7 +3493,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3437,7 +3506,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3495,7 +3564,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3576,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3589,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3562,7 +3631,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3643,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3656,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -3623,7 +3692,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3704,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3717,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -3684,7 +3753,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3765,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3778,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -3746,7 +3815,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3758,7 +3827,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3771,7 +3840,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -3821,7 +3890,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3833,7 +3902,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3846,7 +3915,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -3931,7 +4000,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4012,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4025,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -3992,7 +4061,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4004,7 +4073,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4017,7 +4086,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4058,7 +4127,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4139,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4152,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7, 0}
+	return file_work_proto_rawDescGZIP(), []int{8, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -4105,7 +4174,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4186,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4199,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31, 0}
+	return file_work_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -4167,7 +4236,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xbf\n" +
+	"dc.work.v1\"\xeb\n" +
 	"\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
@@ -4205,7 +4274,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06stages\x18\x1f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x12\x16\n" +
 	"\x06events\x18\x1d \x01(\x04R\x06events\x12\x16\n" +
 	"\x06reason\x18\x1e \x01(\tR\x06reason\x12\"\n" +
-	"\rout_of_memory\x18* \x01(\rR\voutOfMemory\x1a9\n" +
+	"\rout_of_memory\x18* \x01(\rR\voutOfMemory\x12*\n" +
+	"\x06health\x18+ \x01(\v2\x12.dc.work.v1.HealthR\x06health\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -4230,7 +4300,11 @@ const file_work_proto_rawDesc = "" +
 	"\x06CANARY\x10\x01\x12\v\n" +
 	"\aROLLING\x10\x02\x12\n" +
 	"\n" +
-	"\x06HALTED\x10\x03\"m\n" +
+	"\x06HALTED\x10\x03\"V\n" +
+	"\x06Health\x12\x1a\n" +
+	"\bfailures\x18\x01 \x01(\rR\bfailures\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\"m\n" +
 	"\x06Freeze\x12\x15\n" +
 	"\x06for_ms\x18\x01 \x01(\x03R\x05forMs\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x19\n" +
@@ -4616,7 +4690,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
@@ -4629,109 +4703,111 @@ var file_work_proto_goTypes = []any{
 	(Outcome_What)(0),    // 8: dc.work.v1.Outcome.What
 	(Look_At)(0),         // 9: dc.work.v1.Look.At
 	(*Job)(nil),          // 10: dc.work.v1.Job
-	(*Freeze)(nil),       // 11: dc.work.v1.Freeze
-	(*Owner)(nil),        // 12: dc.work.v1.Owner
-	(*Signal)(nil),       // 13: dc.work.v1.Signal
-	(*Dependency)(nil),   // 14: dc.work.v1.Dependency
-	(*Shape)(nil),        // 15: dc.work.v1.Shape
-	(*Stages)(nil),       // 16: dc.work.v1.Stages
-	(*Version)(nil),      // 17: dc.work.v1.Version
-	(*Task)(nil),         // 18: dc.work.v1.Task
-	(*Sealed)(nil),       // 19: dc.work.v1.Sealed
-	(*Span)(nil),         // 20: dc.work.v1.Span
-	(*Tasks)(nil),        // 21: dc.work.v1.Tasks
-	(*Node)(nil),         // 22: dc.work.v1.Node
-	(*Event)(nil),        // 23: dc.work.v1.Event
-	(*Events)(nil),       // 24: dc.work.v1.Events
-	(*Quota)(nil),        // 25: dc.work.v1.Quota
-	(*Settings)(nil),     // 26: dc.work.v1.Settings
-	(*Control)(nil),      // 27: dc.work.v1.Control
-	(*Plan)(nil),         // 28: dc.work.v1.Plan
-	(*Placement)(nil),    // 29: dc.work.v1.Placement
-	(*Eviction)(nil),     // 30: dc.work.v1.Eviction
-	(*Decision)(nil),     // 31: dc.work.v1.Decision
-	(*Outcome)(nil),      // 32: dc.work.v1.Outcome
-	(*Heartbeat)(nil),    // 33: dc.work.v1.Heartbeat
-	(*Orders)(nil),       // 34: dc.work.v1.Orders
-	(*Assignment)(nil),   // 35: dc.work.v1.Assignment
-	(*Allocation)(nil),   // 36: dc.work.v1.Allocation
-	(*Endpoint)(nil),     // 37: dc.work.v1.Endpoint
-	(*Load)(nil),         // 38: dc.work.v1.Load
-	(*Attempt)(nil),      // 39: dc.work.v1.Attempt
-	(*Look)(nil),         // 40: dc.work.v1.Look
-	(*Sight)(nil),        // 41: dc.work.v1.Sight
-	(*Usage)(nil),        // 42: dc.work.v1.Usage
-	(*Exec)(nil),         // 43: dc.work.v1.Exec
-	(*ExecOutput)(nil),   // 44: dc.work.v1.ExecOutput
-	(*Delegation)(nil),   // 45: dc.work.v1.Delegation
-	(*Placed)(nil),       // 46: dc.work.v1.Placed
-	(*Breakpoints)(nil),  // 47: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),   // 48: dc.work.v1.Breakpoint
-	nil,                  // 49: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 50: dc.work.v1.Version.Near
-	nil,                  // 51: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 52: dc.work.v1.Sight.File
-	nil,                  // 53: dc.work.v1.Placed.MountsEntry
+	(*Health)(nil),       // 11: dc.work.v1.Health
+	(*Freeze)(nil),       // 12: dc.work.v1.Freeze
+	(*Owner)(nil),        // 13: dc.work.v1.Owner
+	(*Signal)(nil),       // 14: dc.work.v1.Signal
+	(*Dependency)(nil),   // 15: dc.work.v1.Dependency
+	(*Shape)(nil),        // 16: dc.work.v1.Shape
+	(*Stages)(nil),       // 17: dc.work.v1.Stages
+	(*Version)(nil),      // 18: dc.work.v1.Version
+	(*Task)(nil),         // 19: dc.work.v1.Task
+	(*Sealed)(nil),       // 20: dc.work.v1.Sealed
+	(*Span)(nil),         // 21: dc.work.v1.Span
+	(*Tasks)(nil),        // 22: dc.work.v1.Tasks
+	(*Node)(nil),         // 23: dc.work.v1.Node
+	(*Event)(nil),        // 24: dc.work.v1.Event
+	(*Events)(nil),       // 25: dc.work.v1.Events
+	(*Quota)(nil),        // 26: dc.work.v1.Quota
+	(*Settings)(nil),     // 27: dc.work.v1.Settings
+	(*Control)(nil),      // 28: dc.work.v1.Control
+	(*Plan)(nil),         // 29: dc.work.v1.Plan
+	(*Placement)(nil),    // 30: dc.work.v1.Placement
+	(*Eviction)(nil),     // 31: dc.work.v1.Eviction
+	(*Decision)(nil),     // 32: dc.work.v1.Decision
+	(*Outcome)(nil),      // 33: dc.work.v1.Outcome
+	(*Heartbeat)(nil),    // 34: dc.work.v1.Heartbeat
+	(*Orders)(nil),       // 35: dc.work.v1.Orders
+	(*Assignment)(nil),   // 36: dc.work.v1.Assignment
+	(*Allocation)(nil),   // 37: dc.work.v1.Allocation
+	(*Endpoint)(nil),     // 38: dc.work.v1.Endpoint
+	(*Load)(nil),         // 39: dc.work.v1.Load
+	(*Attempt)(nil),      // 40: dc.work.v1.Attempt
+	(*Look)(nil),         // 41: dc.work.v1.Look
+	(*Sight)(nil),        // 42: dc.work.v1.Sight
+	(*Usage)(nil),        // 43: dc.work.v1.Usage
+	(*Exec)(nil),         // 44: dc.work.v1.Exec
+	(*ExecOutput)(nil),   // 45: dc.work.v1.ExecOutput
+	(*Delegation)(nil),   // 46: dc.work.v1.Delegation
+	(*Placed)(nil),       // 47: dc.work.v1.Placed
+	(*Breakpoints)(nil),  // 48: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),   // 49: dc.work.v1.Breakpoint
+	nil,                  // 50: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil), // 51: dc.work.v1.Version.Near
+	nil,                  // 52: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),   // 53: dc.work.v1.Sight.File
+	nil,                  // 54: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	12, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	13, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	49, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	11, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	47, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
-	13, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	14, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	16, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	3,  // 10: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
-	0,  // 11: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	14, // 12: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	16, // 13: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
-	50, // 14: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	45, // 15: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	4,  // 16: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 17: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	19, // 18: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	20, // 19: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	20, // 20: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	18, // 21: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	51, // 22: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	23, // 23: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	25, // 24: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 25: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	11, // 26: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	47, // 27: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	29, // 28: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	30, // 29: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	31, // 30: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 31: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 32: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 33: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	19, // 34: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	50, // 35: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	35, // 36: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	12, // 37: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	13, // 38: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	36, // 39: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	45, // 40: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	47, // 41: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	22, // 42: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	39, // 43: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 44: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	20, // 45: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	52, // 46: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	42, // 47: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	39, // 48: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	12, // 49: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	45, // 50: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	53, // 51: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	48, // 52: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	50, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	12, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	48, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	14, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	15, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	17, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	11, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
+	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
+	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
+	15, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	17, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	51, // 15: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	46, // 16: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	4,  // 17: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	5,  // 18: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	20, // 19: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	21, // 20: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	21, // 21: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	19, // 22: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	52, // 23: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	24, // 24: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	26, // 25: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	6,  // 26: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	12, // 27: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	48, // 28: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	30, // 29: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	31, // 30: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	32, // 31: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	5,  // 32: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	7,  // 33: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	8,  // 34: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	20, // 35: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	51, // 36: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	36, // 37: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	13, // 38: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	14, // 39: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	37, // 40: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	46, // 41: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	48, // 42: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	23, // 43: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	40, // 44: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 45: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	21, // 46: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	53, // 47: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	43, // 48: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	40, // 49: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	13, // 50: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	46, // 51: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	54, // 52: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	49, // 53: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4739,16 +4815,16 @@ func file_work_proto_init() {
 	if File_work_proto != nil {
 		return
 	}
-	file_work_proto_msgTypes[3].OneofWrappers = []any{}
-	file_work_proto_msgTypes[17].OneofWrappers = []any{}
-	file_work_proto_msgTypes[34].OneofWrappers = []any{}
+	file_work_proto_msgTypes[4].OneofWrappers = []any{}
+	file_work_proto_msgTypes[18].OneofWrappers = []any{}
+	file_work_proto_msgTypes[35].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -98,6 +98,9 @@ func (f fakeJobs) List(_ context.Context, after string, limit int) (jobs []*work
 			})
 		}
 	}
+	if i := slices.IndexFunc(jobs, func(j *work.Job) bool { return j.Name == "job-00002" }); i >= 0 {
+		jobs[i].Health = &work.Health{Problem: "restart-loop", Detail: hostile}
+	}
 	return jobs, f.quorum()
 }
 

@@ -17,6 +17,8 @@ type jobRow struct {
 	Name        string `json:"name"`
 	Type        string `json:"type"`
 	Phase       string `json:"phase"`
+	Problem     string `json:"problem,omitempty"`
+	Detail      string `json:"detail,omitempty"`
 	Owner       uint32 `json:"owner"`
 	Desired     uint32 `json:"desired"`
 	Running     uint32 `json:"running"`
@@ -32,7 +34,7 @@ func rowOf(j *work.Job) jobRow {
 	row := jobRow{
 		Name: j.Name, Type: j.Type(), Phase: work.Word(j.Phase), Owner: j.Owner.GetUid(), Desired: j.Count,
 		Running: j.Running, Pending: j.Pending(), Succeeded: j.Succeeded, Failed: j.Failed, Version: j.Version,
-		SubmittedMs: j.SubmittedMs, EndedMs: j.EndedMs,
+		SubmittedMs: j.SubmittedMs, EndedMs: j.EndedMs, Problem: j.Health.GetProblem(), Detail: j.Health.GetDetail(),
 	}
 	if j.Paused {
 		row.Phase = "paused"
@@ -60,7 +62,7 @@ func (p *page) jobs(ctx context.Context, q url.Values) (jobList, error) {
 			return jobList{}, explainJobs(err)
 		}
 		for _, j := range jobs {
-			if row := rowOf(j); matches(words, []string{row.Name, row.Type, row.Phase}) {
+			if row := rowOf(j); matches(words, []string{row.Name, row.Type, row.Phase, row.Problem}) {
 				if len(list.Jobs) == pageRows {
 					return list, nil
 				}
@@ -93,6 +95,11 @@ type jobDetail struct {
 	Next  uint32    `json:"next,omitempty"`
 }
 
+// jobsByID is a [Jobs] that can also give a job with its health, which a look-up by name leaves out.
+type jobsByID interface {
+	Job(ctx context.Context, id uint64) (*work.Job, error)
+}
+
 // job describes the job called name, with its tasks from the index from on.
 func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	from, err := number(q, "from")
@@ -104,6 +111,11 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	j, err := p.Jobs.Named(ctx, strings.ToValidUTF8(q.Get("name"), "?"))
 	if err != nil {
 		return jobDetail{}, explainJobs(err)
+	}
+	if byID, ok := p.Jobs.(jobsByID); ok {
+		if j, err = byID.Job(ctx, j.Id); err != nil {
+			return jobDetail{}, explainJobs(err)
+		}
 	}
 	tasks, nodes, err := p.Jobs.Tasks(ctx, j.Id, from, pageRows+1)
 	if err != nil {

@@ -49,7 +49,7 @@ export function heading(title, ...links) {
 const tones = new Map(Object.entries({
   good: ['up', 'running'],
   warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown'],
-  bad: ['down', 'failed', 'critical'],
+  bad: ['down', 'failed', 'critical', 'restart-loop', 'not-ready', 'runs-failing'],
   done: ['succeeded'],
 }).flatMap(([tone, words]) => words.map(word => [word, tone])));
 

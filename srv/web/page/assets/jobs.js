@@ -12,6 +12,11 @@ function taskCounts(j) {
   return states.map(state => `${count(j[state])} ${state}`).join(', ');
 }
 
+/** A job with a problem is in the phase running, which alone would look good. */
+function phase(j) {
+  return badge(j.problem ?? j.phase);
+}
+
 function owner(j) {
   return j.owner === 0 ? 'root' : `uid ${j.owner}`;
 }
@@ -25,7 +30,7 @@ export function jobsView(params) {
   const render = data => [
     data.jobs.length ? table('Jobs', [
       ['Job', j => jobLink(j.name), 'label'],
-      ['Phase', j => badge(j.phase)],
+      ['Phase', phase],
       ['Type', j => j.type],
       ['Tasks', taskCounts],
       ['Owner', owner],
@@ -47,7 +52,7 @@ export function jobView(params) {
   const job = params.name ?? '';
   const render = ({ job: j, why, tasks, next }) => [
     facts([
-      ['Phase', badge(j.phase)],
+      ['Phase', phase(j)],
       ['Type', j.type],
       ['Tasks', taskCounts(j)],
       ['Desired', count(j.desired)],
@@ -56,6 +61,7 @@ export function jobView(params) {
       ['Submitted', time(j.submitted)],
       ['Ended', time(j.ended)],
     ]),
+    j.detail && el('pre.why', j.detail),
     why && el('pre.why', why.trimEnd()),
     tasks.length ? table('Tasks', [
       ['Task', t => String(t.index), 'number'],
