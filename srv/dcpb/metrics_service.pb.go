@@ -30,6 +30,7 @@ const (
 	MetricsCurrentRequest_CLUSTER   MetricsCurrentRequest_Part = 1 // what the node's leaders report, and the main figures of its machine
 	MetricsCurrentRequest_JOB       MetricsCurrentRequest_Part = 2 // all series of one job
 	MetricsCurrentRequest_JOB_NAMES MetricsCurrentRequest_Part = 3
+	MetricsCurrentRequest_METADATA  MetricsCurrentRequest_Part = 4 // one series of each family
 )
 
 // Enum value maps for MetricsCurrentRequest_Part.
@@ -39,12 +40,14 @@ var (
 		1: "CLUSTER",
 		2: "JOB",
 		3: "JOB_NAMES",
+		4: "METADATA",
 	}
 	MetricsCurrentRequest_Part_value = map[string]int32{
 		"NODE":      0,
 		"CLUSTER":   1,
 		"JOB":       2,
 		"JOB_NAMES": 3,
+		"METADATA":  4,
 	}
 )
 
@@ -611,16 +614,17 @@ var File_metrics_service_proto protoreflect.FileDescriptor
 
 const file_metrics_service_proto_rawDesc = "" +
 	"\n" +
-	"\x15metrics_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xbe\x01\n" +
+	"\x15metrics_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xcc\x01\n" +
 	"\x15MetricsCurrentRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\x04part\x18\x02 \x01(\x0e2!.dc.v1.MetricsCurrentRequest.PartR\x04part\x12\x10\n" +
-	"\x03job\x18\x03 \x01(\tR\x03job\"5\n" +
+	"\x03job\x18\x03 \x01(\tR\x03job\"C\n" +
 	"\x04Part\x12\b\n" +
 	"\x04NODE\x10\x00\x12\v\n" +
 	"\aCLUSTER\x10\x01\x12\a\n" +
 	"\x03JOB\x10\x02\x12\r\n" +
-	"\tJOB_NAMES\x10\x03\"[\n" +
+	"\tJOB_NAMES\x10\x03\x12\f\n" +
+	"\bMETADATA\x10\x04\"[\n" +
 	"\x13MetricsCurrentReply\x12\x1a\n" +
 	"\bfamilies\x18\x01 \x03(\fR\bfamilies\x12\x12\n" +
 	"\x04jobs\x18\x02 \x03(\tR\x04jobs\x12\x14\n" +

@@ -38,6 +38,8 @@ func fileOf(part dcpb.MetricsCurrentRequest_Part, name string) string {
 		return "metrics/jobs/" + name
 	case dcpb.MetricsCurrentRequest_JOB_NAMES:
 		return "metrics/jobs"
+	case dcpb.MetricsCurrentRequest_METADATA:
+		return queryFile
 	}
 	return "metrics/cluster"
 }

@@ -32,6 +32,8 @@ type Query struct {
 	End time.Time
 	// Step is the distance between the times of a range query. Zero chooses one that gives about 250 points.
 	Step time.Duration
+	// Lookback is how old the sample of a series may be at each time. Zero means five minutes.
+	Lookback time.Duration
 }
 
 // A Result is the answer to a [Query].

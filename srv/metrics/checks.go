@@ -8,17 +8,14 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/tree"
+	"missingos/storage/machine/job"
 )
 
 const (
 	// settleTime is how long a state that the cluster repairs by itself may last before it is an alert.
 	settleTime = time.Minute
-	// A service is in a restart loop if a task has failed loopFailures times, and has not run for loopCalm since.
-	loopFailures = 3
-	loopCalm     = time.Minute
 	// clockTolerance is the offset at which a node stops using its machine's clock.
 	clockTolerance = 5 * time.Second
 )
@@ -206,13 +203,16 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 	}
 }
 
-func (ob *observer) checkRestarts(o *observation, failing []failingTask) {
-	for _, t := range failing {
-		if t.State == work.Task_RUNNING && ob.env.Now().Sub(time.UnixMilli(t.StartedMs)) > loopCalm {
+func (ob *observer) checkJobs(o *observation, problems []jobProblem) {
+	for _, p := range problems {
+		if !p.Holds(ob.env.Now().UnixMilli()) {
 			continue
 		}
-		ob.raise(o, 0, alert(Warning, "restart-loop", t.job,
-			fmt.Sprintf("task %d of the job has failed %d times", t.Index, t.Failures),
-			"find the cause with `dcctl job ps "+t.job+"` and `dcctl job logs "+t.job+"`, then fix or stop the job"))
+		look := "`dcctl job ps " + p.job + "` and `dcctl job logs " + p.job + "`"
+		if p.Name == job.RunsFailing {
+			look = "`wait` and `log` in /dc/jobs/" + p.job + "/runs"
+		}
+		ob.raise(o, 0, alert(Warning, p.Name, p.job, p.Detail,
+			"find the cause with "+look+", then fix or stop the job"))
 	}
 }

@@ -1,7 +1,7 @@
 package metrics
 
 import (
-	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -14,10 +14,10 @@ import (
 
 // content is what a group stores, from the totals that its state machine keeps. No row or message is read for it.
 type content struct {
-	kind    string // of the descriptors that the figures' ids refer to
-	figures []figure
-	jobs    []*work.Job
-	failing []failingTask
+	kind     string // of the descriptors that the figures' ids refer to
+	figures  []figure
+	jobs     []*work.Job
+	problems []jobProblem
 }
 
 // A figure is a value about a table or topic whose name is not known here.
@@ -28,13 +28,13 @@ type figure struct {
 	labels []string // after the name and the group
 }
 
-type failingTask struct {
+type jobProblem struct {
 	job string
-	*work.Task
+	job.Problem
 }
 
 // contentReaders read a group by its kind. They stop at about limit series.
-var contentReaders = map[string]func(r storage.Reader, limit int) content{
+var contentReaders = map[string]func(r storage.Reader, limit int, now time.Time) content{
 	dc.KindKV: readTables, dc.KindTopic: readTopics, dc.KindJobs: readJobs,
 }
 
@@ -42,7 +42,7 @@ func (c *content) add(f *family, id, value uint64, labels ...string) {
 	c.figures = append(c.figures, figure{f, id, float64(value), labels})
 }
 
-func readTables(r storage.Reader, limit int) content {
+func readTables(r storage.Reader, limit int, _ time.Time) content {
 	c := content{kind: "table"}
 	for id, t := range kv.Tables(r, 0) {
 		if len(c.figures) > limit {
@@ -56,7 +56,7 @@ func readTables(r storage.Reader, limit int) content {
 	return c
 }
 
-func readTopics(r storage.Reader, limit int) content {
+func readTopics(r storage.Reader, limit int, _ time.Time) content {
 	c := content{kind: "topic"}
 	for _, id := range topic.Used(r) {
 		if _, err := topic.State(r, id); err != nil || len(c.figures) > limit {
@@ -92,21 +92,17 @@ func lag(r storage.Reader, id uint64, g *command.TopicGroup, partitions map[uint
 	return n
 }
 
-func readJobs(r storage.Reader, limit int) (c content) {
+func readJobs(r storage.Reader, limit int, now time.Time) (c content) {
 	for j := range job.LiveJobs(r) {
 		if len(c.jobs) > limit {
 			break
 		}
-		if j.Kind == work.Job_CRON { // its runs are jobs of their own
-			continue
+		if j.Kind != work.Job_CRON { // its runs are jobs of their own
+			c.jobs = append(c.jobs, j)
 		}
-		c.jobs = append(c.jobs, j)
-		if !j.Kind.Endless() || j.Phase != work.Job_RUNNING {
-			continue
-		}
-		tasks := job.Tasks(r, j, 0, int(max(j.Count, j.Top)))
-		for _, t := range slices.DeleteFunc(tasks, func(t *work.Task) bool { return t.Failures < loopFailures }) {
-			c.failing = append(c.failing, failingTask{j.Name, t})
+		problems, _ := job.Problems(r, j, now.UnixMilli())
+		for _, p := range problems {
+			c.problems = append(c.problems, jobProblem{j.Name, p})
 		}
 	}
 	return c

@@ -23,10 +23,12 @@ const maxCurrentBytes = 32 << 20
 
 // current is the answer of the nodes to one request for current values.
 type current struct {
-	text    []byte
-	jobs    []string
-	found   bool // some node had a series
-	missing bool // some node did not answer
+	text     []byte
+	jobs     []string
+	families []*dto.MetricFamily // for METADATA, in place of text
+	silent   []string            // likewise
+	found    bool                // some node had a series
+	missing  bool                // some node did not answer
 }
 
 // Cluster returns the current values of what the groups store, and the main figures of every node, in Prometheus'
@@ -139,6 +141,9 @@ func (s *Service) current(
 				jobs[job] = true
 			}
 		})
+		if part == dcpb.MetricsCurrentRequest_METADATA {
+			return current{families: families.sorted(), silent: tree.Names(missing)}
+		}
 		slices.Sort(notes)
 		text := families.text()
 		for _, note := range notes {
@@ -178,7 +183,7 @@ func (s *Service) ownCurrent(
 			if !free && !shows(viewer, s.env.Name, job) {
 				continue
 			}
-			if belongs(req, f.GetName(), job) {
+			if belongs(req, f.GetName(), job) || req.Part == dcpb.MetricsCurrentRequest_METADATA && part.Metric == nil {
 				part.Metric = append(part.Metric, m)
 			}
 			if job != "" && !jobs[job] && req.Part == dcpb.MetricsCurrentRequest_JOB_NAMES {

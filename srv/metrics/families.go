@@ -122,19 +122,23 @@ func setDefaultLabel(m *dto.Metric, name, value string) {
 }
 
 // flatten returns the series of families, with one for each bucket or quantile.
-func flatten(families []*dto.MetricFamily) []history.Sample {
-	vector, _ := expfmt.ExtractSamples(&expfmt.DecodeOptions{}, families...) // it skips families of unknown types
-	samples := make([]history.Sample, len(vector))
+func flatten(families []*dto.MetricFamily) (samples []history.Sample) {
 	b := labels.NewScratchBuilder(0)
-	for i, s := range vector {
-		b.Reset()
-		for name, value := range s.Metric {
-			if value != "" {
-				b.Add(string(name), string(value))
+	for _, f := range families {
+		vector, _ := expfmt.ExtractSamples(&expfmt.DecodeOptions{}, f) // it skips a family of an unknown type
+		bound := boundLabelOf(f)
+		for _, s := range vector {
+			b.Reset()
+			for name, value := range s.Metric {
+				if name == bound {
+					b.Add(string(name), spellBound(string(value)))
+				} else if value != "" {
+					b.Add(string(name), string(value))
+				}
 			}
+			b.Sort()
+			samples = append(samples, history.Sample{Labels: b.Labels(), Value: float64(s.Value)})
 		}
-		b.Sort()
-		samples[i] = history.Sample{Labels: b.Labels(), Value: float64(s.Value)}
 	}
 	return samples
 }

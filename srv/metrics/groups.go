@@ -66,7 +66,8 @@ func (ob *observer) read(ctx context.Context, st tree.ReplicaStatus, g *groupSta
 		// Only a group that has changed is read. It is awake then, and can hibernate when the changes end.
 		replica, ok := ob.env.Replicas.Local(st.Group)
 		var c content
-		if ok && replica.Local(func(r storage.Reader) error { c = read(r, ob.cfg.MaxSeries); return nil }) == nil {
+		view := func(r storage.Reader) error { c = read(r, ob.cfg.MaxSeries, ob.env.Now()); return nil }
+		if ok && replica.Local(view) == nil {
 			g.content, g.applied, g.read = c, st.Applied, true
 		}
 	}
@@ -114,7 +115,7 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 		o.add(jobReady, float64(j.Ready), j.Name)
 		o.add(jobFailed, float64(j.Failed), j.Name)
 	}
-	ob.checkRestarts(o, g.failing)
+	ob.checkJobs(o, g.problems)
 	ob.learnNames(ctx, g.kind, g.figures)
 	for _, f := range g.figures {
 		if name := ob.names[g.kind].byID[f.id]; name != "" {

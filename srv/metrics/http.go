@@ -32,6 +32,8 @@ func (s *Service) Handlers() map[string]http.Handler {
 		"/api/v1/series":              endpoint(s, s.serveSeries),
 		"/api/v1/labels":              endpoint(s, s.serveLabels),
 		"/api/v1/label/{name}/values": endpoint(s, s.serveLabelValues),
+		"/api/v1/metadata":            endpoint(s, s.serveMetadata),
+		"/api/v1/status/buildinfo":    endpoint(s, s.serveBuildInfo),
 	}
 }
 
@@ -198,6 +200,9 @@ func (s *Service) serveQueryRange(r *http.Request) (queryData, []string, error) 
 
 func (s *Service) evaluate(ctx context.Context, f *form, q Query) (queryData, []string, error) {
 	timeout, limit := f.duration("timeout"), f.limit()
+	if f.Get("lookback_delta") != "0" {
+		q.Lookback = f.duration("lookback_delta")
+	}
 	if f.err != nil {
 		return queryData{}, nil, f.err
 	}

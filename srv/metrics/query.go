@@ -139,10 +139,11 @@ func (s *Service) Query(ctx context.Context, q Query) (Result, error) {
 		samples.admission = admitted
 		admitted.advance(ctx)
 		var query promql.Query
+		opts := promql.NewPrometheusQueryOpts(false, q.Lookback, nil)
 		if q.Start.IsZero() {
-			query, err = s.engine.NewInstantQuery(ctx, samples, nil, q.Expr, q.End)
+			query, err = s.engine.NewInstantQuery(ctx, samples, opts, q.Expr, q.End)
 		} else {
-			query, err = s.engine.NewRangeQuery(ctx, samples, nil, q.Expr, q.Start, q.End, q.Step)
+			query, err = s.engine.NewRangeQuery(ctx, samples, opts, q.Expr, q.Start, q.End, q.Step)
 		}
 		if err != nil {
 			return invalid("%w", err)

@@ -1,11 +1,9 @@
 package metrics
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -15,10 +13,9 @@ import (
 	"sync"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	dto "github.com/prometheus/client_model/go"
-	"github.com/prometheus/common/expfmt"
-	"github.com/prometheus/common/model"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -130,9 +127,9 @@ func (s *scraper) fetch(ctx context.Context, t Task) ([]byte, error) {
 
 // add adds a task's answer, or the error that it gave instead, and tells whether the task is up.
 func (s *scraper) add(result *scrape, t Task, text []byte, err error) bool {
-	var families map[string]*dto.MetricFamily
+	var families []*dto.MetricFamily
 	if err == nil {
-		families, err = parseText(text)
+		families, err = parsePage(text)
 	}
 	target := []*dto.LabelPair{
 		{Name: new(jobLabel), Value: &t.Job},
@@ -150,13 +147,13 @@ func (s *scraper) add(result *scrape, t Task, text []byte, err error) bool {
 		return false
 	}
 	refused := 0
-	for _, name := range slices.Sorted(maps.Keys(families)) {
-		f, seen := families[name], map[string]bool{}
+	for _, f := range families {
+		name, seen := f.GetName(), map[string]bool{}
 		f.Help = new(shorten(f.GetHelp()))
 		f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool {
 			n := seriesCount(m)
 			switch key, ok := relabel(name, m, target); {
-			case !ok || reserved(name) || seen[key]:
+			case !ok || !usableName(name) || reserved(name) || seen[key]:
 				refused += n
 			case result.kept[t.Job]+n > s.settings.MaxJobSeries || result.total+n > s.settings.MaxSeries:
 				result.dropped[t.Job] += n
@@ -185,16 +182,6 @@ func shorten(text string) string {
 		}
 		return ' '
 	}, strings.Clone(text[:min(len(text), maxHelpBytes)]))
-}
-
-func parseText(text []byte) (families map[string]*dto.MetricFamily, err error) {
-	defer func() {
-		if p := recover(); p != nil { // a task must not be able to end the daemon
-			err = fmt.Errorf("the answer cannot be parsed: %v", p)
-		}
-	}()
-	parser := expfmt.NewTextParser(model.LegacyValidation)
-	return parser.TextToMetricFamilies(bytes.NewReader(text))
 }
 
 // reserved tells whether a family's series could pass for the daemon's. A histogram "dc" has the series dc_sum.
@@ -227,12 +214,18 @@ func relabel(family string, m *dto.Metric, target []*dto.LabelPair) (key string,
 	var b strings.Builder
 	for i, l := range m.Label {
 		repeated := i > 0 && l.GetName() == m.Label[i-1].GetName()
-		if repeated || strings.HasPrefix(l.GetName(), "__") || strings.ContainsFunc(l.GetValue(), drivesTerminal) {
+		if repeated || !usableName(l.GetName()) || strings.HasPrefix(l.GetName(), "__") ||
+			strings.ContainsFunc(l.GetValue(), drivesTerminal) {
 			return "", false
 		}
 		b.WriteString(l.GetName() + "\xff" + l.GetValue() + "\xff")
 	}
 	return b.String(), len(family)+b.Len() <= MaxSeriesBytes
+}
+
+// usableName tells whether the name of a metric or a label can be shown. In quotes it may have any characters.
+func usableName(name string) bool {
+	return name != "" && utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
 }
 
 // drivesTerminal tells whether a character could do so from the text format, which escapes only the newline.

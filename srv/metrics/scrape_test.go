@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
 )
 
 // serve starts a task's port.
@@ -66,6 +68,53 @@ func TestTaskCannotForgeSeries(t *testing.T) {
 	}
 	if notes := result.notes["web"]; len(notes) != 1 || !strings.Contains(notes[0], "series that are refused") {
 		t.Errorf("notes: %q", notes)
+	}
+}
+
+func TestPagesThatExportersWriteAreScraped(t *testing.T) {
+	for text, want := range map[string]string{
+		"a 1\nb 2":                 "a 1, b 2",
+		"# TYPE a counter\na 1 \n": "a 1",
+		"# HELP a x\n# HELP a \\q\n# TYPE a gauge\na 1\n# TYPE a gauge\na{x=\"y\",} 2\n": `a 1, a{x="y"} 2`,
+		"{\"a.b\",\"c.d\"=\"e\"} 1\n":                             `a.b{"c.d"="e"} 1`,
+		"\ufeff# TYPE a gauge\r\na 1\r\n":                         "a 1",
+		"  a 1\n\tb{x=\"y\"} 2\n":                                 `a 1, b{x="y"} 2`,
+		"# TYPE a GAUGE\na 1\n":                                   "a 1",
+		"# TYPE a counter\na_total 1 1.5 # {id=\"x\"} 1\n# EOF\n": "a_total 1",
+		"a 1\n{\"\x1b\"} 1\nb{\"\x1b\"=\"c\"} 1\n":                "a 1",
+
+		"h_bucket{le=\"1\"} 1\nh_bucket{le=\"+Inf\"} 2.5\nh_sum 3\nh_count 2.5\n# TYPE h histogram\nh_max 4\n": `` +
+			`h_bucket{le="1.0"} 1, h_bucket{le="+Inf"} 2.5, h_sum 3, h_count 2.5, h_max 4`,
+		"# TYPE s summary\ns{quantile=\"1\"} 1\ns{quantile=\"1.0\"} 7\ns_sum 2\ns_count 3\n": `` +
+			`s{quantile="1.0"} 1, s_sum 2, s_count 3`,
+	} {
+		result := testScraper(Settings{}).scrapeAll(t.Context(), []Task{{Job: "web", Port: answering(t, text)}})
+		var got []string
+		for _, s := range flatten(result.families.sorted()) {
+			own := labels.NewBuilder(s.Labels).Del(model.MetricNameLabel, jobLabel, nodeLabel, taskLabel).Labels()
+			name := s.Labels.Get(model.MetricNameLabel) + strings.TrimSuffix(own.String(), "{}")
+			got = append(got, fmt.Sprint(name, " ", s.Value))
+		}
+		if strings.Join(got, ", ") != want || len(result.families.text()) == 0 {
+			t.Errorf("%q: got %q and the notes %q, want %s", text, got, result.notes, want)
+		}
+	}
+}
+
+func TestABoundMatchesInBothSpellings(t *testing.T) {
+	for selector, want := range map[string]string{
+		`{le="1"}`: "1 1.0", `{le="1.0"}`: "1 1.0", `{le!="1"}`: "0.5 10.0 +Inf", `{le=~"1|0\\.5"}`: "0.5 1 1.0",
+		`{le="+Inf"}`: "+Inf", `{quantile="10"}`: "10.0", `{other="1"}`: "1", `{le=~"1.*"}`: "1 1.0 10.0",
+	} {
+		matchers, err := newParser().ParseMetricSelector(selector)
+		if err != nil {
+			t.Fatal(err)
+		}
+		m := matchBothSpellings(matchers)[0]
+		got := slices.DeleteFunc(strings.Fields("0.5 1 1.0 10.0 +Inf"), func(v string) bool { return !m.Matches(v) })
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s matches %q, want %s", selector, got, want)
+		}
 	}
 }
 

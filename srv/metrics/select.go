@@ -52,6 +52,7 @@ func (q *selector) warn(warnings ...string) {
 // fetch returns the selected series of all nodes, in the order of their labels.
 func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history.Series, error) {
 	set := history.NewSet(q.bytesLeft)
+	sel.Matchers = matchBothSpellings(sel.Matchers)
 	var nodes []tree.Member
 	var gone []string
 	for _, m := range q.s.env.Directory.Members() {

@@ -147,6 +147,26 @@ func TestJobTotalsOutliveTasksAndShortTasksLeaveNoSeries(t *testing.T) {
 	})
 }
 
+func TestAJobCountsWhatItsTasksUseBetweenSamples(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, n := newService(t, Settings{})
+		sampled := usingCPU("array", 0, 1)
+		n.run(sampled)
+		run(t, s)
+		pass(DefaultInterval + time.Second)
+		n.run()
+		s.TaskEnded(sampled, 11*time.Second)
+		s.TaskEnded(Task{Job: "array", Fence: 2}, 2*time.Second)
+		s.TaskEnded(Task{Job: "array", Fence: 3, Adopted: true}, time.Hour)
+		pass(DefaultInterval)
+		s.TaskEnded(sampled, 11*time.Second)
+		pass(DefaultInterval)
+		if got := valuesOf(t, s, Query{Expr: "dc_job_cpu_seconds_total"}); got != "13" {
+			t.Errorf("the job has used %s s, want 13", got)
+		}
+	})
+}
+
 func TestDroppedSeriesAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, n := newService(t, Settings{MaxJobSeries: 8})
@@ -340,6 +360,12 @@ func TestHTTP(t *testing.T) {
 			"series?match[]=dc_job_running_tasks&match[]=dc_job_running_tasks": ok + "[" + series + "]}",
 			"series?match[]=dc_job_running_tasks&end=5":                        ok + "[]}",
 			"labels?match[]=dc_job_running_tasks":                              ok + `["__name__","job","node"]}`,
+
+			"query?query=dc_job_running_tasks&time=946684825&lookback_delta=1s": ok +
+				`{"resultType":"vector","result":[]}}`,
+
+			"metadata?metric=dc_job_running_tasks": ok + `{"dc_job_running_tasks":[{"type":"gauge","help":"Tasks of`,
+			"status/buildinfo":                     ok + `{"version":"3.`,
 
 			"labels?limit=1":      ok + `["__name__"],"warnings":["results trunc`,
 			"label/job/values":    ok + `["j"]}`,

@@ -36,13 +36,34 @@ func (s *Service) TaskBegan(job string) {
 	}
 }
 
+// TaskEnded gives the processor time that a task has used in all. It does not block, and may be repeated.
+func (s *Service) TaskEnded(t Task, used time.Duration) {
+	m := s.observer.tasks
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.ended) < maxEndedTasks {
+		m.ended = append(m.ended, endedTask{t.Job, t.Fence, t.Adopted, used.Microseconds()})
+	}
+}
+
+// maxEndedTasks bounds those that wait for the next observation, which does not come while the disk hangs.
+const maxEndedTasks = 1 << 20
+
+type endedTask struct {
+	job       string
+	fence     uint64
+	adopted   bool
+	cpuMicros int64
+}
+
 // A taskMeter sums tasks up by job, so that a job's counters do not fall when a task ends.
 type taskMeter struct {
 	settings Settings
 	attempts map[uint64]attempt // by fence, as last observed
 
-	mu   sync.Mutex
-	jobs map[string]*jobTotals
+	mu    sync.Mutex
+	jobs  map[string]*jobTotals
+	ended []endedTask // since the last observation
 }
 
 type attempt struct {
@@ -100,6 +121,7 @@ func (m *taskMeter) observe(o *observation, tasks []Task, dropped map[string]int
 			o.add(taskProcs, float64(u.Processes), t.Job, index)
 		}
 	}
+	m.addEnded(attempts, usage)
 	m.attempts = attempts
 	for job, totals := range m.update(usage) {
 		o.add(jobCPU, seconds(float64(totals.cpuMicros)/1e6), job)
@@ -107,6 +129,26 @@ func (m *taskMeter) observe(o *observation, tasks []Task, dropped map[string]int
 		o.add(jobMemory, float64(usage[job].memoryBytes), job)
 		o.add(jobRunning, float64(usage[job].tasks), job)
 		o.add(jobDropped, float64(dropped[job]), job)
+	}
+}
+
+// addEnded adds to usage what tasks have used after their last sample. They stay in attempts for one more round.
+func (m *taskMeter) addEnded(attempts map[uint64]attempt, usage map[string]jobUsage) {
+	m.mu.Lock()
+	ended := m.ended
+	m.ended = nil
+	m.mu.Unlock()
+	for _, t := range ended {
+		before, known := attempts[t.fence]
+		if !known {
+			before, known = m.attempts[t.fence]
+		}
+		if !known && t.adopted {
+			continue
+		}
+		sum := usage[t.job]
+		sum.cpuMicros += max(0, t.cpuMicros-before.cpuMicros)
+		usage[t.job], attempts[t.fence] = sum, attempt{time.Now(), max(t.cpuMicros, before.cpuMicros)}
 	}
 }
 

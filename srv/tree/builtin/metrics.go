@@ -18,7 +18,13 @@ func (b *set) metricsTree() tree.Tree {
 			return tree.Parts{}, err
 		}
 		b.metrics = service
-		b.tasks.Extend(driver.Extension{Began: func(p *driver.Process) { service.TaskBegan(p.Task().Job) }})
+		b.tasks.Extend(driver.Extension{
+			Began: func(p *driver.Process) { service.TaskBegan(p.Task().Job) },
+			Ended: func(p *driver.Process) {
+				t := p.Task()
+				service.TaskEnded(metrics.Task{Job: t.Job, Fence: t.Fence, Adopted: p.Adopted()}, p.CPUTime())
+			},
+		})
 		return tree.Parts{
 			Dirs:     map[string]synth.Dir{"metrics": metricsfs.New(service)},
 			Register: service.Register,
