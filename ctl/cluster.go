@@ -24,7 +24,7 @@ func clusterCommands() []*Command {
 			Short: "show nodes, groups, leaders, replica health and disk space",
 			Long: "Asks a node of this machine over its admin socket. Without a quorum it shows the last state " +
 				"that the node knew, and says so. It lists running nodes that another node cannot reach or finds " +
-				"very slow.\n" +
+				"very slow, and services and cron jobs that keep failing.\n" +
 				"With plain tools: cat /dc/.dc/stat /dc/nodes/*/status",
 			Example: "dcctl status\ndcctl status --json | jq .groups",
 			Exits:   ", 3 no quorum (the last known state is shown), 4 a running node is unreachable or very slow",
@@ -74,6 +74,7 @@ func runStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		}
 	} else {
 		writeStatus(env.Stdout, st)
+		writeJobProblems(ctx, env, st)
 	}
 	if st.Stale {
 		fmt.Fprintln(env.Stderr, "dcctl: no quorum: this is the last state that node", st.Node, "knew")

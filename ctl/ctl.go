@@ -64,12 +64,14 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 // Commands lists every command, in the order of the help.
 func Commands() []*Command {
 	return slices.Concat(
-		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
-		certCommands(), backupCommands(), doctorCommands(),
+		endingWithin(printGrace, clusterCommands()...),
+		nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
+		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(),
-		[]*Command{mapCommand()}, s3Commands(), procCommands(),
-		logCommands(), metricsCommands(), traceCommands(), debugCommands(), localCommands(),
+		endingWithin(cleanupGrace, mapCommand()), s3Commands(),
+		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
+		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)
 }

@@ -13,6 +13,10 @@ import (
 const exitJobFailed = 3
 
 func jobCommands() []*Command {
+	return append(endingWithin(printGrace, singleJobCommands()...), endingWithin(cleanupGrace, each(), xargs())...)
+}
+
+func singleJobCommands() []*Command {
 	return []*Command{
 		{
 			Noun: "job", Verb: "run", Args: "FILE", Short: "submit a job and print its name",
@@ -22,7 +26,8 @@ func jobCommands() []*Command {
 				"has no meaning here, gives a warning on standard error, and the job is still submitted. The " +
 				"warnings stay in /dc/jobs/JOB/warnings.\nWith plain tools: cp FILE /dc/jobs/new",
 			Example: "dcctl job run count.sh\ndcctl job run --wait count.sh && dcctl job logs count",
-			Exits:   ", 3 the job or its update failed (with --wait)",
+			Exits: ", 3 the job or its update failed, " +
+				"or a service is not ready within update.deadline (with --wait)",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Bool("wait", false,
 					"show progress until the job ends, or until all tasks of a service are up to date and ready")
@@ -60,7 +65,6 @@ func jobCommands() []*Command {
 		jobVerb("rollback", "3", "return a job to an earlier version (default: the previous one)"),
 		jobVerb("pause", "", "suspend all tasks of a job"),
 		jobVerb("thaw", "", "resume the tasks of a paused job"),
-		each(), xargs(),
 	}
 }
 
@@ -123,7 +127,9 @@ func runJobPs(_ context.Context, env *Env, _ any, args []string) error {
 		err = env.printTable(dir + "/ps")
 	}
 	if err == nil {
-		fmt.Fprint(env.Stderr, whyOf(dir))
+		var s jobStatus
+		_ = readStatus(dir+"/status", &s) // it is said beside something else
+		fmt.Fprint(env.Stderr, s.problemLine(), whyOf(dir))
 	}
 	return err
 }

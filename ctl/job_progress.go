@@ -8,12 +8,14 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"missingos/scheduler/jobspec"
 )
 
 const lookEvery = 200 * time.Millisecond
 
 type jobStatus struct {
-	Phase, Type, Update, Reason                                                     string
+	Phase, Type, Update, Reason, Problem, Detail                                    string
 	Desired, Running, Ready, Pending, Succeeded, Failed, Stopped, Version, Outdated int
 	OOM                                                                             int
 }
@@ -27,6 +29,24 @@ func readStatus(path string, v any) error {
 }
 
 func (s *jobStatus) endless() bool { return s.Type == "service" || s.Type == "system" }
+
+func (s *jobStatus) problemLine() string {
+	if s.Problem == "" {
+		return ""
+	}
+	return s.Problem + ": " + s.Detail + "\n"
+}
+
+// isOverdue tells whether a service's tasks have run for update.deadline without getting ready. The scheduler applies
+// that deadline only to updates. A task that waits for a node is not late.
+func (s *jobStatus) isOverdue(dir string, waited time.Duration) bool {
+	if !s.endless() || s.Update != "done" || s.Problem == "" || s.Problem == "not-ready" && s.Pending > 0 {
+		return false
+	}
+	text, _ := os.ReadFile(dir + "/spec.yaml")
+	spec, err := jobspec.Parse(text)
+	return err == nil && waited > spec.Update.Deadline
+}
 
 func (s *jobStatus) String() string {
 	done, text := s.Succeeded+s.Failed+s.Stopped, fmt.Sprintf("done, %d running, %d failed", s.Running, s.Failed)
@@ -61,6 +81,7 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 		return nil
 	}
 	defer env.showLine("")
+	began := time.Now()
 	for ended, version := awaitEnd(dir), 0; ; {
 		var s jobStatus
 		if err := readStatus(dir+"/status", &s); err != nil {
@@ -72,8 +93,10 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 			return say(why, false)
 		case s.endless() && s.Phase == "running" && s.Update == "done" && s.Ready == s.Desired && s.Ready > 0:
 			return say("ready\n", true)
+		case s.isOverdue(dir, time.Since(began)):
+			return say(s.problemLine()+why, false)
 		default:
-			first, _, _ := strings.Cut(why, "\n")
+			first, _, _ := strings.Cut(s.problemLine()+why, "\n")
 			env.showLine(s.String() + "  " + first)
 		}
 		select {

@@ -87,7 +87,7 @@ func runTrace(ctx context.Context, env *Env, o *traceOptions, args []string) (er
 		}
 		to := *env
 		to.Stdout = out
-		return to.copyOut(file)
+		return until(ctx, func() error { return to.copyOut(file) })
 	}
 	words := quoteFilters(filters)
 	if env.JSON || o.count {
@@ -173,7 +173,7 @@ func traceLines(ctx context.Context, env *Env, slow bool, words, command []strin
 	status, err := runTraced(env, command)
 	traceErr := endTrace(env)
 	if traceErr == nil {
-		traceErr = <-copied
+		traceErr = withGrace(ctx, printGrace, func() error { return <-copied })
 	}
 	if traceErr != nil {
 		fmt.Fprintln(env.Stderr, "dcctl: the trace is incomplete:", traceErr)
