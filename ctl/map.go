@@ -14,6 +14,7 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 )
 
 // specPosition begins the errors of a spec. It would mean nothing to a user who has given flags.
@@ -189,7 +190,7 @@ func (r *mapRun) setPaths(inputs []string) (err error) {
 
 // dataPath converts a path in the caller's mount to one that begins with /dc/data. It keeps one that already does.
 func (r *mapRun) dataPath(name string) (string, error) {
-	abs, err := filepath.Abs(name)
+	abs, err := absolute(name)
 	if err != nil {
 		return "", err
 	}
@@ -199,9 +200,9 @@ func (r *mapRun) dataPath(name string) (string, error) {
 	if rest, ok := strings.CutPrefix(abs, r.area.mount+"/data/"); ok {
 		return jobspec.DataPath + rest, nil
 	}
-	for dir := abs; dir != "/"; dir = filepath.Dir(dir) { // a symbolic link may lead to the mount
+	for dir := abs; dir != "/"; dir = pathname.Dir(dir) { // a symbolic link may lead to the mount
 		if inside, ok := belowMount(r.area.mount+"/data", dir); ok {
-			return filepath.Join(jobspec.DataPath, inside, abs[len(dir):]), nil
+			return pathname.Join(jobspec.DataPath+inside, abs[len(dir):]), nil
 		}
 	}
 	return "", usagef("map: %s is not in %s/data, where tasks could reach it", name, r.area.mount)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 )
 
 const (
@@ -61,11 +62,31 @@ func newScratchArea(env *Env, dir string) (scratchArea, error) {
 
 // belowMount returns an existing path relative to the mount, if it leads there.
 func belowMount(mount, path string) (string, bool) {
-	path, err1 := filepath.Abs(path)
+	path, err1 := absolute(path)
 	path, err2 := filepath.EvalSymlinks(path)
 	mount, err3 := filepath.EvalSymlinks(mount)
 	inside, err4 := filepath.Rel(mount, path)
 	return inside, cmp.Or(err1, err2, err3, err4) == nil && filepath.IsLocal(inside)
+}
+
+// absolute is filepath.Abs for a path in which ".." may follow a symbolic link, as may one after the working directory.
+// It resolves the path up to its last "..", or leaves that to whoever opens it.
+func absolute(path string) (string, error) {
+	if !filepath.IsAbs(path) {
+		dir, err := os.Getwd()
+		if err != nil {
+			return "", err
+		}
+		path = dir + "/" + path
+	}
+	path = pathname.Clean(path)
+	if i := strings.LastIndex(path+"/", "/../"); i >= 0 {
+		end := i + len("/..")
+		if dir, err := filepath.EvalSymlinks(path[:end]); err == nil {
+			return filepath.Join(dir, path[end:]), nil
+		}
+	}
+	return path, nil
 }
 
 // randomName cannot be guessed, so nobody else can take it first.

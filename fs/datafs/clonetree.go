@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"missingos/fs/synth"
-	"missingos/internal/pathname"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/pathname"
 )
 
 // A TreeCloner copies trees without copying their blocks. client.Data is one.

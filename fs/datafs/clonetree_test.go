@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"missingos/internal/pathname"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/pathname"
 )
 
 func FuzzParseClone(f *testing.F) {

@@ -12,9 +12,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 
-	"missingos/internal/pathname"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/pathname"
 )
 
 // Files is the filesystem for the daemon itself, which must not use its own mount. Paths are below the root; calls are made as ctx's principal.

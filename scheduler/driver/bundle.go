@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -16,14 +17,35 @@ import (
 	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/pathname"
 	"missingos/srv/dc/work"
 )
+
+// imageName returns the clean path of an image in data. The task's rights were worked out for that path, so it refuses
+// one that cleaning would turn into another file's.
+func imageName(data fs.FS, image string) (string, error) {
+	names := pathname.Names(strings.TrimPrefix(image, jobspec.DataPath))
+	for i, name := range names {
+		if name != ".." {
+			continue
+		}
+		before := path.Join(names[:i]...)
+		if info, err := fs.Lstat(data, before); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			return "", fmt.Errorf("\"..\" follows the symbolic link %s; give what realpath prints", before)
+		}
+	}
+	return strings.TrimPrefix(path.Clean(image), jobspec.DataPath), nil
+}
 
 // bundle unpacks the task's image and writes what the runtime is to make of it.
 func (p *Process) bundle(ctx context.Context) error {
 	d, t := p.driver, p.Task()
-	name := strings.TrimPrefix(path.Clean(t.Spec.Image), jobspec.DataPath)
-	img, err := d.images.GetMapped(ctx, d.cfg.Data(ctx, t.Owner), name, t.Owner.Uid, p.RootID)
+	data := d.cfg.Data(ctx, t.Owner)
+	name, err := imageName(data, t.Spec.Image)
+	if err != nil {
+		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
+	}
+	img, err := d.images.GetMapped(ctx, data, name, t.Owner.Uid, p.RootID)
 	if err == nil {
 		err = p.becomeUser(img)
 	}

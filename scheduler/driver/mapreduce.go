@@ -2,12 +2,12 @@ package driver
 
 import (
 	"encoding/json"
-	"path"
 	"slices"
 
 	"missingos/scheduler/driver/mapreduce"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 	"missingos/srv/dc/work"
 )
 
@@ -21,7 +21,7 @@ func (p *Process) describeMapReduce(dir, root string) {
 	}
 	p.Script, _ = json.Marshal(mapreduce.Job{
 		Root: root, Input: s.Input, InputList: m.InputList, Workdir: s.Workdir,
-		Output: path.Clean(m.Output), Scratch: m.Scratch(p.Task().Attempt.Job),
+		Output: pathname.Clean(m.Output), Scratch: m.Scratch(p.Task().Attempt.Job),
 		Map: m.Map, Combine: m.Combine, Reduce: m.Reduce, Reducers: m.Reducers,
 		SplitBytes: m.SplitBytes, MemoryBytes: s.Need[work.Memory] * dc.MiB, OOMFile: oomFile,
 		EndLines: m.EndLines, Format013: p.Task().Format013,

@@ -20,7 +20,7 @@ func (p *Process) instance() jobspec.Instance {
 // inTree gives a path of the spec as the task sees it, with the tree at root.
 func inTree(root, name string) string {
 	if rest, ok := strings.CutPrefix(name, shim.TreePath+"/"); ok {
-		return path.Join(root, rest)
+		return strings.TrimSuffix(root, "/") + "/" + rest // not cleaned: it may lead through symbolic links
 	}
 	return name
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 )
@@ -41,7 +42,7 @@ type MapReduce struct {
 
 // Scratch is the directory for the intermediate files of a job. It lies beside the output, where the owner may write.
 func (m *MapReduce) Scratch(job uint64) string {
-	return path.Join(path.Dir(path.Clean(m.Output)), fmt.Sprintf(".mapreduce-%d", job))
+	return pathname.Join(pathname.Dir(pathname.Clean(m.Output)), fmt.Sprintf(".mapreduce-%d", job))
 }
 
 func (m *MapReduce) keys() []key {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 	"missingos/srv/dc/ranges"
 	"missingos/srv/dc/work"
 )
@@ -115,7 +116,7 @@ func (p *parser) chdir(o option) error {
 func (p *parser) stream(o option, key string) error {
 	name := o.value
 	if !path.IsAbs(name) {
-		name = path.Join(strings.ReplaceAll(p.spec.Workdir, "%", "%%"), name)
+		name = pathname.Join(strings.ReplaceAll(p.spec.Workdir, "%", "%%"), name)
 	}
 	switch {
 	case checkStream(name) == nil:

@@ -122,6 +122,7 @@ func TestSbatchLines(t *testing.T) {
 			"stdin: /dc/data/i; stdout: /dc/data/o; stderr: /dev/null", "",
 		},
 		{"#SBATCH --output=slurm-%j.out", "", "read the job's log"},
+		{"#SBATCH -D /dc/data/link -e ../log", "workdir: /dc/data/link; stderr: /dc/data/link/../log", ""},
 		{"#SBATCH --chdir=/home/me", "", "--chdir /home/me is ignored"},
 		{`#SBATCH --job-name="My Run #2"`, "name: my-run-2", "called my-run-2"},
 		{"#SBATCH -J new", "name: job-new", "called job-new"},

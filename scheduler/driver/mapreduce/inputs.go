@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 )
 
 // An input is a file as the plan has found it.
@@ -40,7 +41,7 @@ func printable(name string) string { return strings.ReplaceAll(name, "\n", `\n`)
 // eachInput visits the files of the job in order.
 func (j *Job) eachInput(visit func(input) error) error {
 	for _, pattern := range j.Input {
-		names, err := j.glob(path.Clean(pattern))
+		names, err := j.glob(pathname.Clean(pattern))
 		if err != nil {
 			return inputError(pattern, err)
 		}
@@ -58,7 +59,7 @@ func (j *Job) eachInput(visit func(input) error) error {
 		return inputError(j.InputList, err)
 	}
 	defer list.Close()
-	return readList(list, path.Dir(j.InputList), func(name string) error { return j.walk(name, visit) })
+	return readList(list, pathname.Dir(j.InputList), func(name string) error { return j.walk(name, visit) })
 }
 
 func absent(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) }
@@ -69,7 +70,7 @@ func (j *Job) glob(pattern string) (names []string, _ error) {
 	if _, err := os.Lstat(j.local(pattern)); !absent(err) || !strings.ContainsAny(pattern, "*?[") {
 		return []string{pattern}, err
 	}
-	dirs, err := j.glob(path.Dir(pattern))
+	dirs, err := j.glob(pathname.Dir(pattern))
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +82,7 @@ func (j *Job) glob(pattern string) (names []string, _ error) {
 		}
 		for _, e := range entries {
 			if ok, _ := path.Match(last, e.Name()); ok && (e.Name()[0] != '.' || last[0] == '.') {
-				names = append(names, path.Join(dir, e.Name()))
+				names = append(names, pathname.Join(dir, e.Name()))
 			}
 		}
 	}
@@ -110,7 +111,7 @@ func (j *Job) walk(name string, visit func(input) error) error {
 		if e.Name()[0] == '.' {
 			continue
 		}
-		if err := j.walk(path.Join(name, e.Name()), visit); err != nil {
+		if err := j.walk(pathname.Join(name, e.Name()), visit); err != nil {
 			return err
 		}
 	}
@@ -144,9 +145,10 @@ func readList(r io.Reader, dir string, visit func(name string) error) error {
 			continue
 		}
 		if !path.IsAbs(name) {
-			name = path.Join(dir, name)
+			name = pathname.Join(dir, name)
 		}
-		if name = path.Clean(name); !strings.HasPrefix(name, "/dc/data/") {
+		name = pathname.Clean(name)
+		if !strings.HasPrefix(name, "/dc/data/") || !strings.HasPrefix(path.Clean(name), "/dc/data/") {
 			return permanentf("input-list: %q is not in /dc/data", name)
 		}
 		if err := visit(name); err != nil {

@@ -7,11 +7,12 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path"
 	"runtime/debug"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"missingos/srv/dc/pathname"
 )
 
 // Argument, after the name of a file with a [Job] as JSON, makes the shim's program run [Main].
@@ -122,6 +123,6 @@ const (
 	outputDir  = "output"
 )
 
-func (j *Job) scratch(name string) string { return path.Join(j.local(j.Scratch), name) }
+func (j *Job) scratch(name string) string { return pathname.Join(j.local(j.Scratch), name) }
 func (j *Job) shuffleFile(n int) string   { return j.scratch(fmt.Sprintf("shuffle-%05d", n)) }
 func (j *Job) partFile(n int) string      { return j.scratch(fmt.Sprintf("%s/part-%05d", outputDir, n)) }

@@ -8,6 +8,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"missingos/srv/dc/pathname"
 )
 
 // locatedFiles is how many files of one split are asked where they are.
@@ -37,7 +39,7 @@ func (l *locator) add(file string, from, to int64) {
 		l.held, l.first = map[string]int64{}, map[string]int{}
 	}
 	if from == 0 {
-		text, _ := os.ReadFile(path.Join(path.Dir(file), ".dc/where", path.Base(file)))
+		text, _ := os.ReadFile(pathname.Dir(file) + "/.dc/where/" + path.Base(file))
 		l.extents = parseWhere(string(text))
 	}
 	for _, e := range l.extents {

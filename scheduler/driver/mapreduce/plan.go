@@ -7,11 +7,11 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path"
 	"strconv"
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 )
 
 // The input is one stream, as from `zcat -f`. The plan is two files: inputsFile has a line for each file that is not
@@ -54,7 +54,7 @@ func (t *task) plan() error {
 		return err
 	}
 	if err := os.Mkdir(t.scratch(""), 0o700); err != nil {
-		return fmt.Errorf("output %s: cannot write to %s: %w", t.Output, path.Dir(t.Output), errors.Unwrap(err))
+		return fmt.Errorf("output %s: cannot write to %s: %w", t.Output, pathname.Dir(t.Output), errors.Unwrap(err))
 	}
 	if err := os.Mkdir(t.scratch(outputDir), 0o777); err != nil {
 		return err
