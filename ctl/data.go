@@ -11,7 +11,7 @@ import (
 )
 
 func dataCommands() []*Command {
-	return append([]*Command{
+	return endingWithin(printGrace, append([]*Command{
 		{
 			Noun: "data", Verb: "status",
 			Short: "show the health of the blocks of /dc/data, and repairs in progress",
@@ -24,7 +24,7 @@ func dataCommands() []*Command {
 			Run:     runDataStatus,
 		},
 		dataCheckCommand(),
-	}, dataGroupCommands()...)
+	}, dataGroupCommands()...)...)
 }
 
 func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {

@@ -15,6 +15,8 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/machine/data"
 )
 
 func TestAWorkerReadsOnlyThePartOfABlockThatItsFileHas(t *testing.T) {
@@ -105,4 +107,24 @@ func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
 			t.Errorf("the claim of session %d is answered with %v", session, out)
 		}
 	}
+}
+
+func TestCommandsOf013WaitForItsGate(t *testing.T) {
+	t.Parallel()
+	closed := func() error { return dc.Errorf(dc.Unsupported, "", "", "not finalized") }
+	c, ctx := datatest.New(t, 1, datatest.Groups(2), datatest.Format013(closed)), as(t, 1)
+	d := c.Client(1)
+	f, _, err := d.Make(ctx, file.Make{Dir: file.Root, Name: "f", Mode: file.Regular | 0o644})
+	if err := errors.Join(err, d.Configure(ctx, file.Root, file.Settings{Trash: time.Hour})); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.Commit(ctx, file.Commit{Ino: f.Ino, KeepSize: true}); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("a commit beyond the end: %v", err)
+	}
+	_ = c.Groups[1].Local(func(rd storage.Reader) error {
+		if use := data.LoadTrashUse(rd); use != data.TrashUnknown {
+			t.Errorf("data/1 has stored %q", use)
+		}
+		return nil
+	})
 }
