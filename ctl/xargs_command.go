@@ -31,7 +31,11 @@ var parallelPlaceholder = regexp.MustCompile(`(?:^|[^$\\}a-z]|[a-z]{3})(\{(?:\.|
 func newCommandTemplate(command []string, mount string, batches bool) (_ *commandTemplate, err error) {
 	t := &commandTemplate{words: slices.Clone(viaShell(command)), mount: mount}
 	t.script = findScript(t.words)
-	for _, word := range command {
+	for i, word := range command {
+		if batches && isProgramText(command, i) && strings.Contains(word, placeholder) {
+			return nil, fmt.Errorf("with -n, %s would run only the program for the first line of each task; "+
+				"give it {} as a further argument", command[i-2])
+		}
 		if m := parallelPlaceholder.FindStringSubmatch(word); m != nil {
 			return nil, fmt.Errorf("only {} is replaced, so all tasks would get the same text %s; "+
 				`use the shell, as in 'f={}; mv "$f" "${f%%.*}.txt"', or write {""%s there for that text`,
@@ -90,6 +94,13 @@ var shellStarter = regexp.MustCompile(`^(?s:(.*[\x00/])?flock(\x00-[^\x00]*(\x00
 	`|(su|runuser|script)(\x00.*)?)$`)
 
 func startsShell(words []string) bool { return shellStarter.MatchString(strings.Join(words, "\x00")) }
+
+var interpreterFlag = regexp.MustCompile(`^(python[0-9.]* -c|(perl|ruby|node) -e)$`)
+
+// isProgramText tells whether a word is the program of an interpreter, which would take copies of it for arguments.
+func isProgramText(words []string, i int) bool {
+	return i >= 2 && interpreterFlag.MatchString(path.Base(words[i-2])+" "+words[i-1])
+}
 
 // mark replaces the mount at the start of an item.
 func (t *commandTemplate) mark(item string) string {

@@ -34,6 +34,8 @@ func readItems(r io.Reader, null bool) (items []string, err error) {
 		switch {
 		case bytes.IndexByte(item, 0) >= 0:
 			return nil, fmt.Errorf("line %d of the input contains a NUL byte; did you mean -0?", n)
+		case !null && n == 1 && err != nil && bytes.IndexByte(item, '\r') >= 0:
+			return nil, errors.New(`the input's lines end with CR alone; convert them with tr '\r' '\n', or use -0`)
 		case errors.Is(err, bufio.ErrBufferFull):
 			return nil, fmt.Errorf("%s %d of the input is too long for an argument: the limit is %d KiB (maxItemBytes)",
 				unit, n, maxItemBytes/dc.KiB)

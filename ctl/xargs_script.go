@@ -64,7 +64,34 @@ func parseScript(text string, batches bool) (*shellScript, error) {
 			return nil, err
 		}
 	}
+	for _, site := range s.sites {
+		if word := s.pathAround(site, nodes[site.offset]); word != nil && batches {
+			return nil, s.takesOne(word)
+		}
+	}
 	return s, nil
+}
+
+// pathAround returns a word such as $(dirname {})/build, in which only the last line would get the rest of the path.
+func (s *shellScript) pathAround(site scriptSite, nodes []syntax.Node) syntax.Node {
+	repeatedFrom, _ := s.repeatedAround(site)
+	for i, n := range nodes {
+		if _, ok := n.(*syntax.CmdSubst); !ok {
+			continue
+		}
+		start, end := spanOf(n)
+		before, after := s.text[:start], s.text[min(end, len(s.text)):]
+		if word, unquoted := nodes[i+1].(*syntax.Word); unquoted && start < repeatedFrom &&
+			(strings.HasSuffix(before, "/") || strings.IndexAny(after, "/.") == 0) {
+			return word
+		}
+	}
+	return nil
+}
+
+func (s *shellScript) takesOne(place syntax.Node) error {
+	return fmt.Errorf("with -n, {} stands for several lines, but %.60q can take only one; "+
+		`leave out -n, or write a loop: for f in {}; do ... "$f"; done`, s.source(place))
 }
 
 func placeholdersOf(text string) (offsets []int, masked string) {
@@ -141,8 +168,7 @@ func (s *shellScript) addSite(offset int, nodes []syntax.Node, batches bool) err
 	case word != nil && s.isRepeatable(word, owner):
 		site.wordStart, site.wordEnd = spanOf(word)
 	default:
-		return fmt.Errorf("with -n, {} stands for several lines, but %.60q can take only one; "+
-			`leave out -n, or write a loop: for f in {}; do ... "$f"; done`, s.source(cmp.Or(owner, nodes[0])))
+		return s.takesOne(cmp.Or(owner, nodes[0]))
 	}
 	s.sites = append(s.sites, site)
 	return nil
@@ -220,8 +246,9 @@ func (s *shellScript) isRepeatable(word *syntax.Word, owner syntax.Node) bool {
 		if slices.Contains([]string{"eval", "ssh"}, path.Base(words[0])) && strings.Contains(s.source(word), " ") {
 			return false
 		}
-		return !slices.Contains([]string{"[", "test", "cd"}, words[0]) &&
-			findScript(words) != slices.Index(owner.Args, word)
+		at := slices.Index(owner.Args, word)
+		return !slices.Contains([]string{"[", "test", "cd"}, words[0]) && findScript(words) != at &&
+			!isProgramText(words, at)
 	}
 	return false
 }

@@ -17,6 +17,9 @@ import (
 // magicBytes is how much of a file tells its format.
 const magicBytes = 10
 
+// sampleBytes is how much of it tells how its lines end.
+const sampleBytes = 4096
+
 // A format is how the text of an input file is stored.
 type format int
 
@@ -47,7 +50,7 @@ func (j *Job) formatOf(head []byte) format {
 
 // isBzip2 also checks the magic number of the first block or of the end, since a text may begin with "BZh".
 func isBzip2(head []byte) bool {
-	return len(head) == magicBytes && hasPrefix(head, "BZh") &&
+	return len(head) >= magicBytes && hasPrefix(head, "BZh") &&
 		(hasPrefix(head[4:], "1AY&SY") || hasPrefix(head[4:], "\x17\x72\x45\x38\x50\x90"))
 }
 
@@ -87,6 +90,9 @@ func foreignFormat(head []byte) string {
 		if hasPrefix(head, f.magic) {
 			return f.name
 		}
+	}
+	if bytes.Count(head, []byte{'\r'}) > 1 && !bytes.ContainsAny(head, "\n\x00") {
+		return "text whose lines end with CR alone"
 	}
 	return ""
 }

@@ -138,6 +138,7 @@ func TestInputThatIsProbablyMisreadGivesAWarning(t *testing.T) {
 		{[]string{"a", "b", "c"}, 100, "in/0 has no final newline"},
 		{[]string{"a\n", "bb", "c\n"}, 2, "in/1 has no final newline"},
 		{[]string{gzipped("a"), gzipped("b\n")}, 2, "in/0 has no final newline"},
+		{[]string{"a\rb\r"}, 100, "in/0 seems to be text whose lines end with CR"},
 		{[]string{"PK\x03\x04"}, 100, "in/0 seems to be a zip archive"},
 		{[]string{"\xff\xfea\x00"}, 100, "in/0 seems to be text in UTF-16"},
 		{[]string{"a\n", "long line\nb", gzipped("")}, 2, ""},

@@ -96,14 +96,15 @@ func (s *stream) openPiece() (err error) {
 	if s.unpacked = s.raw; from > 0 {
 		return nil
 	}
-	head, err := s.raw.Peek(magicBytes)
+	head, err := s.raw.Peek(sampleBytes)
 	if err != nil && err != io.EOF {
 		return err
 	}
-	if name := foreignFormat(head); name != "" && s.foreign == "" {
+	format := s.job.formatOf(head)
+	if name := foreignFormat(head); name != "" && format == plainFormat && s.foreign == "" {
 		s.foreign = printable(s.in.name) + " seems to be " + name
 	}
-	if s.unpacked, err = s.unpacker.open(s.job.formatOf(head), s.raw); err == io.EOF {
+	if s.unpacked, err = s.unpacker.open(format, s.raw); err == io.EOF {
 		return io.ErrUnexpectedEOF
 	} else if err != nil || s.start != unpackedEnd {
 		return err
