@@ -3,6 +3,7 @@ package synth
 import (
 	"context"
 	"hash/fnv"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -280,6 +281,9 @@ func (s *Server) noteSettling(o *open) {
 	s.unsettled.Store(int64(len(s.settling)))
 }
 
+// jobViews are the other trees in which a job that was just submitted has a name.
+var jobViews = []string{"debug", "log", "metrics", "proc", "svc", "trace"}
+
 // settle waits for the changes that are on their way in the room of key.
 func (s *Server) settle(ctx context.Context, key string) {
 	if s.unsettled.Load() == 0 {
@@ -299,7 +303,7 @@ func (s *Server) settle(ctx context.Context, key string) {
 			continue
 		}
 		kept = append(kept, w)
-		if w.room == name {
+		if w.room == name || w.room == "jobs" && slices.Contains(jobViews, name) {
 			waits = append(waits, w)
 		}
 	}
