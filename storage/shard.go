@@ -204,6 +204,9 @@ type Shard struct {
 
 // Open opens the shard in dir, creating it if there is none. A shard is open once at a time.
 func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
+	if errUntested != nil {
+		return nil, errUntested
+	}
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
