@@ -63,7 +63,8 @@ func withAccents(stem func(*snowballstem.Env) bool, endings ...string) func(*sno
 // An Analyzer turns words into terms. The zero value folds case and accents and does not stem. It is safe for
 // concurrent use.
 type Analyzer struct {
-	stem func(*snowballstem.Env) bool
+	stem   func(*snowballstem.Env) bool
+	second bool // see Second
 }
 
 // NewAnalyzer returns an analyzer with the Snowball stemmer of one of [Languages], or with none for "".
@@ -73,16 +74,36 @@ func NewAnalyzer(language string) (Analyzer, error) {
 		return Analyzer{}, dc.Errorf(dc.Invalid, "kv.index", "", "no stemmer for %.40q: choose one of %s",
 			language, strings.Join(Languages(), ", "))
 	}
-	return Analyzer{stem}, nil
+	return Analyzer{stem: stem}, nil
 }
 
 // Languages returns the names of the stemmers, sorted.
 func Languages() []string { return slices.Sorted(maps.Keys(stemmers)) }
 
+// split yields the words of a text, and an empty string where a phrase must not go on.
+func (a Analyzer) split(text string) iter.Seq[string] {
+	if a.second {
+		return clusterWords(text)
+	}
+	return words(text)
+}
+
+// terms returns what a word is indexed under: its term, and a second one that may be the same.
+func (a Analyzer) terms(word string) [2]string {
+	if a.second {
+		return a.secondTerms(word)
+	}
+	term := a.term(word)
+	return [2]string{term, term}
+}
+
 // term never returns an empty string or a zero byte. Accents are removed before stemming, so that a word typed without
 // them always has the same stem.
 func (a Analyzer) term(word string) string {
-	term := fold(word)
+	return a.stemmed(fold(word))
+}
+
+func (a Analyzer) stemmed(term string) string {
 	if len(term) > dc.MaxSearchWordBytes {
 		return strings.ToValidUTF8(term[:dc.MaxSearchWordBytes], "")
 	}

@@ -7,14 +7,16 @@ import (
 
 // Match reports whether a text matches the query, without an index.
 func (q *Query) Match(a Analyzer, text []byte) bool {
-	var terms []string
-	for word := range words(string(text)) {
-		terms = append(terms, a.term(word))
+	var terms [][2]string
+	for word := range a.split(string(text)) {
+		if terms = append(terms, [2]string{}); word != "" {
+			terms[len(terms)-1] = a.terms(word)
+		}
 	}
 	return q.holds(q.root, terms)
 }
 
-func (q *Query) holds(e *expression, terms []string) bool {
+func (q *Query) holds(e *expression, terms [][2]string) bool {
 	switch e.operator {
 	case opOr:
 		return q.holds(e.left, terms) || q.holds(e.right, terms)
@@ -24,9 +26,13 @@ func (q *Query) holds(e *expression, terms []string) bool {
 		return q.holds(e.left, terms) && !q.holds(e.right, terms)
 	}
 	p := q.phrases[e.phrase]
-	for last := len(p.terms) - 1; last < len(terms); terms = terms[1:] {
-		rest, ok := strings.CutPrefix(terms[last], p.terms[last])
-		if ok && (p.prefix || rest == "") && slices.Equal(terms[:last], p.terms[:last]) {
+	last := len(p.terms) - 1
+	has := func(word [2]string, term string) bool { return word[0] == term || word[1] == term }
+	ends := func(term string) bool {
+		return term == p.terms[last] || p.prefix && strings.HasPrefix(term, p.terms[last])
+	}
+	for ; last < len(terms); terms = terms[1:] {
+		if slices.ContainsFunc(terms[last][:], ends) && slices.EqualFunc(terms[:last], p.terms[:last], has) {
 			return true
 		}
 	}

@@ -2,6 +2,7 @@ package text
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -209,9 +210,12 @@ func (p *parser) group() *expression {
 }
 
 func (p *parser) phrase() *expression {
-	var ph phrase
-	for word := range words(p.token) {
-		ph.terms = append(ph.terms, p.analyzer.term(word))
+	var ph, second phrase
+	for word := range p.analyzer.split(p.token) {
+		if word != "" {
+			terms := p.analyzer.terms(word)
+			ph.terms, second.terms = append(ph.terms, terms[0]), append(second.terms, terms[1])
+		}
 	}
 	if len(ph.terms) == 0 {
 		p.fail(dc.Invalid, p.at, "%.40q has no letters or digits, and only those are indexed", p.token)
@@ -224,6 +228,13 @@ func (p *parser) phrase() *expression {
 	if ph.prefix = p.accept("*"); ph.prefix && p.at == star+1 && p.atOperand() {
 		p.fail(dc.Invalid, star, misplacedStar)
 	}
+	if second.prefix = ph.prefix; slices.Equal(ph.terms, second.terms) {
+		return p.add(ph)
+	}
+	return &expression{operator: opOr, left: p.add(ph), right: p.add(second)}
+}
+
+func (p *parser) add(ph phrase) *expression {
 	p.phrases = append(p.phrases, ph)
 	return &expression{phrase: len(p.phrases) - 1}
 }

@@ -49,7 +49,7 @@ func FuzzAnalyzers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		for word := range words(text) {
 			for language, stem := range stemmers {
-				term := Analyzer{stem}.term(word)
+				term := Analyzer{stem: stem}.term(word)
 				if term == "" || strings.Contains(term, "\x00") || !utf8.ValidString(term) {
 					t.Errorf("%s makes %q of %q", language, term, word)
 				}

@@ -39,7 +39,7 @@ func Update(s Store, a Analyzer, docs []Document) ([]Batch, error) {
 	for i, doc := range docs {
 		last[string(doc.Key)] = i
 	}
-	b := builder{analyzer: a, byWord: map[string]*termPostings{}, byTerm: map[string]*termPostings{}}
+	b := builder{analyzer: a, byWord: map[string][]*termPostings{}, byTerm: map[string]*termPostings{}}
 	var commit Batch
 	for i, doc := range docs {
 		if last[string(doc.Key)] != i {
@@ -129,7 +129,7 @@ func (b Batch) size() (n int) {
 // A builder collects the postings of a new segment.
 type builder struct {
 	analyzer Analyzer
-	byWord   map[string]*termPostings // so that each spelling is analyzed once
+	byWord   map[string][]*termPostings // so that each spelling is analyzed once
 	byTerm   map[string]*termPostings
 	current  []*termPostings // those that occur in the document being added
 }
@@ -142,13 +142,18 @@ type termPostings struct {
 
 func (b *builder) add(document uint64, text string) (length uint64) {
 	b.current = b.current[:0]
-	for word := range words(text) {
-		t := b.postingsOf(word)
-		if len(t.positions) == 0 {
-			b.current = append(b.current, t)
+	var position uint64
+	for word := range b.analyzer.split(text) {
+		if word != "" {
+			for _, t := range b.postingsOf(word) {
+				if len(t.positions) == 0 {
+					b.current = append(b.current, t)
+				}
+				t.positions, t.position = appendNumbers(t.positions, position-t.position), position
+			}
+			length++
 		}
-		t.positions, t.position = appendNumbers(t.positions, length-t.position), length
-		length++
+		position++
 	}
 	for _, t := range b.current {
 		t.run = appendBytes(appendNumbers(t.run, document-t.document, length), t.positions)
@@ -157,17 +162,19 @@ func (b *builder) add(document uint64, text string) (length uint64) {
 	return length
 }
 
-func (b *builder) postingsOf(word string) *termPostings {
-	t := b.byWord[word]
-	if t == nil {
-		term := b.analyzer.term(word)
-		if t = b.byTerm[term]; t == nil {
-			t = &termPostings{}
-			b.byTerm[term] = t
+func (b *builder) postingsOf(word string) []*termPostings {
+	all := b.byWord[word]
+	if all == nil {
+		terms := b.analyzer.terms(word)
+		for _, term := range slices.Compact(terms[:]) {
+			if b.byTerm[term] == nil {
+				b.byTerm[term] = &termPostings{}
+			}
+			all = append(all, b.byTerm[term])
 		}
-		b.byWord[word] = t
+		b.byWord[word] = all
 	}
-	return t
+	return all
 }
 
 func (b *builder) writeTo(x *index, w *pageWriter) {
