@@ -118,7 +118,7 @@ func newCSVRows(text *bufio.Reader, o csvOptions, keepGoing bool) (*csvRows, err
 			return nil, err
 		}
 	}
-	c.records = newCSVReader(&c.source, delimiter, sample)
+	c.records = newCSVReader(maskBareQuotes(&c.source, delimiter, sample), delimiter, sample)
 	return c, nil
 }
 
@@ -163,7 +163,10 @@ func hasOnlyCR(sample []byte) bool {
 func detectDelimiter(sample []byte) (rune, error) {
 	best, rival, most := ',', rune(0), 0
 	for _, delimiter := range ",;\t" {
-		switch n := regularRecords(sample, delimiter); {
+		// Of two that fit, the one wins with which quotes are only around cells.
+		text := func() io.Reader { return bytes.NewReader(sample) }
+		n := regularRecords(maskBareQuotes(text(), delimiter, sample), delimiter, sample)
+		switch n += regularRecords(text(), delimiter, sample); {
 		case n > most:
 			best, rival, most = delimiter, 0, n
 		case n == most && n > 0:
@@ -176,8 +179,8 @@ func detectDelimiter(sample []byte) (rune, error) {
 	return best, nil
 }
 
-func regularRecords(sample []byte, delimiter rune) (n int) {
-	r := newCSVReader(bytes.NewReader(sample), delimiter, sample)
+func regularRecords(text io.Reader, delimiter rune, sample []byte) (n int) {
+	r := newCSVReader(text, delimiter, sample)
 	for columns := 0; ; {
 		cells, err := r.Read()
 		if err == nil && allBlank(cells) {
@@ -221,7 +224,8 @@ func (c *csvRows) convertRecord() error {
 	}
 	line, _ := c.records.FieldPos(0)
 	for i, cell := range cells {
-		if !utf8.ValidString(cell) {
+		cell = unmaskQuotes(cell)
+		if cells[i] = cell; !utf8.ValidString(cell) {
 			err := fmt.Errorf("column %d is not UTF-8: %.40q; save the file as CSV UTF-8, or convert it with iconv", i+1, cell)
 			return c.reject(line, err, c.columns > 0)
 		}

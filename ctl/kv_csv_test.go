@@ -55,6 +55,13 @@ func TestCSVBecomesRows(t *testing.T) {
 		{"Windows", "\uFEFF\r\na;1\r\n;\r\nb;2\r\r\n", csvOptions{}, []string{"2 a=1", "4 b=2"}},
 		{"only CR", "a,1\rb,2\r", csvOptions{}, []string{"1 a=1", "2 b=2"}},
 		{"quotes", "a,\"1;\"\"x\"\"\r\ny\"\r\nb,2\r\n", csvOptions{}, []string{"1 a=1;\"x\"\ny", "3 b=2"}},
+		{
+			"quotes inside cells", "a,27\" monitor\nb,\"x, \"\"y\"\"\"\nc,5'3\"\n",
+			csvOptions{},
+			[]string{`1 a=27" monitor`, `2 b=x, "y"`, `3 c=5'3"`},
+		},
+		{"quotes inside cells, with semicolons", "a;2\" pipe\nb;3\"\n", csvOptions{}, []string{`1 a=2" pipe`, `2 b=3"`}},
+		{"a quoted comma", "a;\"x,y\"\nb;\"z,w\"\n", csvOptions{}, []string{"1 a=x,y", "2 b=z,w"}},
 		{"decimal commas", "key;value\na;1,5\n", header, []string{"2 a=1,5"}},
 		{"sep line", "sep=|\r\na|1,5\r\n", csvOptions{}, []string{"2 a=1,5"}},
 		{"typed with spaces", "a, \"1,2\"\nb, 3\n", csvOptions{}, []string{"1 a=1,2", "2 b=3"}},

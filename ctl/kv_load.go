@@ -27,6 +27,9 @@ const sampleBytes = 64 * dc.KiB
 // quotedTSV matches input whose first key is in quotes, as R and spreadsheets can write it.
 var quotedTSV = regexp.MustCompile(`^"[^\t\n]*"\t`)
 
+// startsAsJSON matches a JSON object, or an array of them.
+var startsAsJSON = regexp.MustCompile(`^\s*(\[\s*)?\{\s*"[^"\n]*"\s*:`)
+
 type loadOptions struct {
 	format    string // json, tsv, csv or binary; empty: detect it
 	keepGoing bool
@@ -40,7 +43,8 @@ func kvLoad() *Command {
 		Noun: "kv", Verb: "load", Args: "TABLE [FILE]",
 		Short: "load rows in bulk from JSON lines, TSV, CSV or binary frames",
 		Long: "Reads FILE, or standard input, and prints the number of rows loaded. Each line is " +
-			"{\"key\":..,\"value\":..} or KEY<TAB>VALUE, in UTF-8 or UTF-16, and ends in LF or CRLF.\n" +
+			"{\"key\":..,\"value\":..} or KEY<TAB>VALUE, in UTF-8 or UTF-16, and ends in LF or CRLF. " +
+			"The input may be compressed with gzip.\n" +
 			"The input is read as CSV if a flag says so, if FILE ends in .csv, or if it has commas or " +
 			"semicolons and no line in the other formats. By default the key is the first column. With " +
 			"--header, the value is a JSON object of all columns. Without it, the value is the second column " +
@@ -111,6 +115,11 @@ func runKVLoad(env *Env, o *loadOptions, table, file string) error {
 	if o.format == "binary" {
 		return o.send(env, table, rows, nil)
 	}
+	rows, err := gunzipped(rows)
+	if err != nil {
+		return err
+	}
+	file = strings.TrimSuffix(file, ".gz")
 	text := bufio.NewReaderSize(&stickyReader{r: strict.NewReader(rows)}, sampleBytes)
 	if o.format == "" && looksLikeCSV(text, strings.EqualFold(filepath.Ext(file), ".csv")) {
 		o.format = "csv"
@@ -122,6 +131,10 @@ func runKVLoad(env *Env, o *loadOptions, table, file string) error {
 	}
 	if o.format != "csv" {
 		return o.send(env, table, text, nil)
+	}
+	if start, _ := text.Peek(text.Size()); startsAsJSON.Match(start) {
+		return errors.New("the input is JSON, but --key, --value, --header and --delimiter are for CSV; " +
+			`make rows of it with jq -c '{key: (.FIELD | tostring), value: tojson}', or '.[] | ...' for an array`)
 	}
 	converted, err := newCSVRows(text, o.csv, o.keepGoing)
 	if err != nil {
