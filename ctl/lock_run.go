@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +23,26 @@ const (
 	lostGrace = dc.LockSessionMargin / 2
 )
 
+// openLock opens a lock file, and creates it only if it is missing: with the sysctl fs.protected_regular, Linux refuses
+// O_CREAT on another user's file in a sticky directory. As for flock(1), the right to read is enough.
+func openLock(path string) (*os.File, error) {
+	for {
+		f, err := os.OpenFile(path, os.O_RDWR, 0)
+		switch {
+		case errors.Is(err, os.ErrPermission):
+			return os.Open(path)
+		case !errors.Is(err, os.ErrNotExist):
+			return f, err
+		}
+		if f, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644); !errors.Is(err, os.ErrExist) {
+			return f, err
+		}
+		if _, err := os.Readlink(path); err == nil { // it points to nothing
+			return os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+		}
+	}
+}
+
 // runWhileHeld runs cmd for as long as the lock that f holds can be trusted.
 func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name string) error {
 	held := heldLock{file: f}
@@ -37,11 +56,9 @@ func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name
 	}
 	defer family.close()
 
-	// The lock goes with this process, so the command must too. The signal is tied to the thread that starts it.
-	runtime.LockOSThread()
+	runtime.LockOSThread() // the signal of a parent's death is tied to the thread that starts the child
 	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	if err := startGuarded(cmd, f); err != nil {
 		return err
 	}
 	var result error
@@ -62,6 +79,9 @@ func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name
 		return exitError(exitLockLost)
 	}
 	if e, ok := errors.AsType[*exec.ExitError](result); ok {
+		if !e.Exited() { // the guard was killed, and its command with it
+			family.end(0)
+		}
 		return exitError(max(e.ExitCode(), ExitFailed))
 	}
 	return result

@@ -144,7 +144,7 @@ func runLocked(ctx context.Context, env *Env, args []string, shared, try bool) e
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := openLock(path)
 	if err != nil {
 		return err
 	}
