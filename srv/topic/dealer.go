@@ -145,6 +145,7 @@ func (d *dealer) round(ctx context.Context) (time.Duration, error) {
 		if err != nil {
 			return err
 		}
+		round.Backlogs = d.t.cfg.Format013.Check() == nil
 		requests = d.play(round, requests)
 		deal, err = round.End(waiting)
 		return err

@@ -1426,10 +1426,11 @@ func (x *TopicProgress) GetLastLapsed() uint64 {
 type TopicCursor struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // names the rows of its flights; changed by a seek
-	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`   // messages before it are flights, or done with
-	Scout         uint64                 `protobuf:"varint,4,opt,name=scout,proto3" json:"scout,omitempty"` // the same for messages with a priority
-	Ahead         uint64                 `protobuf:"varint,5,opt,name=ahead,proto3" json:"ahead,omitempty"` // how many of those lie between next and scout
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`      // names the rows of its flights; changed by a seek
+	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`        // messages before it are flights, or done with
+	Scout         uint64                 `protobuf:"varint,4,opt,name=scout,proto3" json:"scout,omitempty"`      // the same for messages with a priority
+	Ahead         uint64                 `protobuf:"varint,5,opt,name=ahead,proto3" json:"ahead,omitempty"`      // how many of those lie between next and scout
+	Backlogs      []*TopicBacklog        `protobuf:"bytes,6,rep,name=backlogs,proto3" json:"backlogs,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1499,6 +1500,74 @@ func (x *TopicCursor) GetAhead() uint64 {
 	return 0
 }
 
+func (x *TopicCursor) GetBacklogs() []*TopicBacklog {
+	if x != nil {
+		return x.Backlogs
+	}
+	return nil
+}
+
+// A TopicBacklog is the messages of one key that a cursor has passed without making flights of them.
+type TopicBacklog struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           uint64                 `protobuf:"fixed64,1,opt,name=key,proto3" json:"key,omitempty"`  // as in topic.Flight
+	Next          uint64                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"` // they are those from this offset to the cursor's
+	Count         uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicBacklog) Reset() {
+	*x = TopicBacklog{}
+	mi := &file_topic_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicBacklog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicBacklog) ProtoMessage() {}
+
+func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
+func (*TopicBacklog) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *TopicBacklog) GetKey() uint64 {
+	if x != nil {
+		return x.Key
+	}
+	return 0
+}
+
+func (x *TopicBacklog) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *TopicBacklog) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 // TopicDeal stores what the leader has decided in one round. It is refused unless it follows the round that is stored.
 type TopicDeal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1513,7 +1582,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1594,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1607,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -1589,7 +1658,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +1670,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +1683,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -1660,7 +1729,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1741,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1754,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -1742,7 +1811,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1823,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1836,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -1802,7 +1871,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +1883,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +1896,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -1859,7 +1928,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1871,7 +1940,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1884,7 +1953,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2068,13 +2137,18 @@ const file_topic_proto_rawDesc = "" +
 	"\aexpired\x18\x06 \x01(\x04R\aexpired\x12\x14\n" +
 	"\x05timed\x18\a \x01(\bR\x05timed\x12\x1f\n" +
 	"\vlast_lapsed\x18\b \x01(\x04R\n" +
-	"lastLapsed\"\x81\x01\n" +
+	"lastLapsed\"\xba\x01\n" +
 	"\vTopicCursor\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x04R\x04next\x12\x14\n" +
 	"\x05scout\x18\x04 \x01(\x04R\x05scout\x12\x14\n" +
-	"\x05ahead\x18\x05 \x01(\x04R\x05ahead\"\xc0\x01\n" +
+	"\x05ahead\x18\x05 \x01(\x04R\x05ahead\x127\n" +
+	"\bbacklogs\x18\x06 \x03(\v2\x1b.dc.command.v1.TopicBacklogR\bbacklogs\"J\n" +
+	"\fTopicBacklog\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\xc0\x01\n" +
 	"\tTopicDeal\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x128\n" +
@@ -2122,7 +2196,7 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
 	(*TopicQuota)(nil),         // 1: dc.command.v1.TopicQuota
@@ -2140,15 +2214,16 @@ var file_topic_proto_goTypes = []any{
 	(*TopicGroup)(nil),         // 13: dc.command.v1.TopicGroup
 	(*TopicProgress)(nil),      // 14: dc.command.v1.TopicProgress
 	(*TopicCursor)(nil),        // 15: dc.command.v1.TopicCursor
-	(*TopicDeal)(nil),          // 16: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 17: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 18: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 19: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 20: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 21: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 22: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 23: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 24: dc.command.v1.Safeguards
+	(*TopicBacklog)(nil),       // 16: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 17: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 18: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 19: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 20: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 21: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 22: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 23: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 24: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 25: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
 	4,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
@@ -2156,17 +2231,17 @@ var file_topic_proto_depIdxs = []int32{
 	9,  // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
 	10, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
 	12, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	16, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	17, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	18, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	20, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	17, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	18, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	19, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	21, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
 	3,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	22, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	23, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	23, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	24, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
 	1,  // 12: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
 	3,  // 13: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
 	5,  // 14: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	24, // 15: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	25, // 15: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
 	6,  // 16: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
 	6,  // 17: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
 	10, // 18: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
@@ -2175,15 +2250,16 @@ var file_topic_proto_depIdxs = []int32{
 	11, // 21: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
 	14, // 22: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
 	15, // 23: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	14, // 24: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	5,  // 25: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	19, // 26: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	3,  // 27: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	16, // 24: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	14, // 25: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	5,  // 26: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	20, // 27: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	3,  // 28: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2217,7 +2293,7 @@ func file_topic_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -24,11 +24,12 @@ func (r *Round) admit(want int) {
 		r.scout(r.partition(r.local[(q.turn+i)%len(r.local)]))
 	}
 	r.scouted = true
+	r.refillAll()
 	more := func() bool { return q.Ready() < want && !r.Full() }
 	for i := 0; i < len(r.local) && more(); i++ {
 		q.turn = (q.turn + 1) % len(r.local)
 		n := r.local[q.turn]
-		room := func() bool { return more() && (q.flights.total < dc.MaxTopicInFlight || q.flights.in(n) < ownFlights) }
+		room := func() bool { return more() && (r.hasRoom() || q.flights.in(n) < ownFlights) }
 		if room() {
 			r.pass(r.partition(n), room)
 		}
@@ -74,6 +75,7 @@ func (r *Round) passBatch(p *partition, b *begun, more func() bool) {
 			continue
 		case m.Priority > 0 && m.Offset < c.Scout:
 			c.Ahead--
+		case r.leaveInBacklog(c, &m):
 		default:
 			r.board(p, &m)
 		}
@@ -127,14 +129,20 @@ func (r *Round) count(rec *topic.Record, err error) {
 func (r *Round) board(p *partition, m *message.Message) {
 	n := p.cursor.Partition
 	f := &flight{Flight: topic.Flight{Offset: m.Offset, Phase: topic.Waiting, Priority: uint64(m.Priority)}, partition: n, message: r.keep(m)}
-	if len(m.Key) > 0 {
-		// Two keys with one hash wait for each other, no worse. Order is known only among messages of one partition and priority.
-		h := fnv.New64a()
-		_, _ = h.Write(m.Key)
-		f.Key = h.Sum64()<<13 | uint64(n)<<5 | f.Priority<<1 | 1
-	}
+	f.Key = keyOf(n, m)
 	r.q.add(f, r.now)
 	r.note(f)
+}
+
+// keyOf returns a message's topic.Flight.Key. Two keys with one hash wait for each other, no worse. Order is known only
+// among messages of one partition and priority.
+func keyOf(partition uint32, m *message.Message) uint64 {
+	if len(m.Key) == 0 {
+		return 0
+	}
+	h := fnv.New64a()
+	_, _ = h.Write(m.Key)
+	return h.Sum64()<<13 | uint64(partition)<<5 | uint64(m.Priority)<<1 | 1
 }
 
 // keep gives a copy of m for the time of the round.

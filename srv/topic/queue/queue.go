@@ -21,6 +21,7 @@ type Queue struct {
 	progress *command.TopicProgress
 	flights  flightTable
 	youngest map[uint64]*flight // of each key
+	deep     int                // flights that have keyFlights older ones with their key
 	ready    flightHeap
 	timed    flightHeap // by the nanoseconds from loaded until their time is over
 	dead     flightHeap
@@ -46,6 +47,7 @@ type flight struct {
 	reader         *Reader          // nil if it took the message from another leader
 	message        *message.Message // during the round that admitted it
 	older, younger *flight          // with the same key
+	depth          int              // of the youngest: how many flights have its key
 	in             *flightHeap
 	index          int
 }
@@ -109,8 +111,11 @@ func (q *Queue) add(f *flight, now time.Time) {
 	f.order = q.admitted
 	q.flights.add(f)
 	if f.Key != 0 {
-		if f.older = q.youngest[f.Key]; f.older != nil {
-			f.older.younger = f
+		if f.older, f.depth = q.youngest[f.Key], 1; f.older != nil {
+			f.older.younger, f.depth = f, f.older.depth+1
+		}
+		if f.depth > keyFlights {
+			q.deep++
 		}
 		q.youngest[f.Key] = f
 	}
@@ -138,6 +143,14 @@ func (q *Queue) file(f *flight, now time.Time) {
 
 func (q *Queue) remove(f *flight, now time.Time) {
 	q.flights.remove(f)
+	if youngest := q.youngest[f.Key]; youngest != nil {
+		if youngest.depth > keyFlights {
+			q.deep--
+		}
+		if youngest.depth--; youngest == f && f.older != nil {
+			f.older.depth = f.depth
+		}
+	}
 	if f.older != nil {
 		f.older.younger = f.younger
 	}

@@ -215,6 +215,11 @@ func (r *Round) Stat(req *dcpb.TopicGroupRequest) (*dcpb.TopicGroupReply, error)
 		behind := min(p.Next()-p.cursor.Next, p.Messages())
 		standing[n] = &dcpb.TopicStanding{Partition: n, Offset: p.cursor.Next, Next: p.cursor.Next, Lag: behind - min(behind, p.cursor.Ahead)}
 		out.Partitions = append(out.Partitions, standing[n])
+		for _, b := range p.cursor.Backlogs {
+			s, first := standing[n], max(b.Next, p.First)
+			s.Offset, s.Next = min(s.Offset, first), min(s.Next, first)
+			s.Lag += min(b.Count, p.cursor.Next-first)
+		}
 	}
 	out.Acked, out.Dead, out.Expired = r.q.progress.Acked, r.q.progress.Dead, r.q.progress.Expired
 	held, unknown := map[*Reader]uint32{}, &Reader{}

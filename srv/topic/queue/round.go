@@ -23,6 +23,9 @@ const flightBytes = 20
 
 // A Round is requests that are committed together. It is valid while its view is.
 type Round struct {
+	// Backlogs lets the round begin backlogs, which need the format of 0.13.
+	Backlogs bool
+
 	q          *Queue
 	rd         storage.Reader
 	now        time.Time

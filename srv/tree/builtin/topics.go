@@ -24,7 +24,7 @@ func (b *set) topicsTree() tree.Tree {
 		b.topics = client.NewTopics(env.Client, env.Meta)
 		service := topic.New(topic.Config{
 			Descriptors: env.Meta, Post: b.topics, Local: env.ReplicasOf(dc.KindTopic).Local, Log: env.Log,
-			Format012: env.Format012, Allowed: env.Gate(topicSegments),
+			Format012: env.Format012, Format013: env.Format013, Allowed: env.Gate(topicSegments),
 			Auth: env.Auth, Describe: env.Meta.Describe,
 			IsTopicGroup: func(id dc.GroupID) bool {
 				return slices.ContainsFunc(env.Map().GetGroups(), func(g *dcpb.MetaMapGroup) bool {

@@ -127,7 +127,7 @@ func (s *step) seek(st *command.TopicState, c *command.TopicSeek) error {
 		}
 		cursor, p := Cursor(g.Progress, to.Partition), ReadPartition(s, s.topic, to.Partition)
 		s.discardRows(flightsKey(s.topic, g.Id, cursor))
-		cursor.Epoch++
+		cursor.Epoch, cursor.Backlogs = cursor.Epoch+1, nil
 		cursor.Next, cursor.Scout, cursor.Ahead = max(p.First, min(to.Next, p.Next())), 0, 0
 	}
 	g.Progress.Round, g.Progress.LastLapsed = g.Progress.Round+1, g.Progress.LastLease
