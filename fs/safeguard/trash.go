@@ -41,7 +41,11 @@ var (
 
 func (d trashDir) Key() string { return d.tree + "/.dc/trash" }
 
-func (d trashDir) keyOf(e client.DroppedEntry) string { return fmt.Sprint(d.Key(), "/", e.ID) }
+// keyOf differs for each drop. After a restore the kernel has the entry's inode under the new name, and would answer
+// ESTALE if it met that again in the trash during a rename.
+func (d trashDir) keyOf(e client.DroppedEntry) string {
+	return fmt.Sprint(d.Key(), "/", e.ID, "@", e.Removed.UnixMilli())
+}
 
 func (trashDir) Attr(context.Context) (synth.Attr, error) {
 	return synth.Attr{IsDir: true, Mode: 0o1777}, nil
