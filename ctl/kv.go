@@ -46,7 +46,8 @@ func onRanges(verb, words, example, short, long string) *Command {
 		Long: long + " Prints one line for each range of the table: its start, end, group, leader " +
 			"and bytes.\n" +
 			"With plain tools: echo " + strings.TrimSpace(verb+" "+words) + " > /dc/kv/TABLE/.dc/ctl; cat /dc/kv/TABLE/.dc/ranges",
-		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
+		Flags: func(fs *flag.FlagSet) any { return fs.Duration("timeout", tableTimeout, "give up after this `time`") },
+		Run: func(ctx context.Context, env *Env, timeout any, args []string) error {
 			if len(args) != 1+len(strings.Fields(words)) {
 				return usagef("kv %s needs TABLE %s", verb, words)
 			}
@@ -57,7 +58,8 @@ func onRanges(verb, words, example, short, long string) *Command {
 				}
 				line += " " + word
 			}
-			if err := until(ctx, func() error { return env.tellTable(args[0], line) }); err != nil {
+			tell := func() error { return env.tellTable(args[0], line, *timeout.(*time.Duration)) }
+			if err := until(ctx, tell); err != nil {
 				return err
 			}
 			return env.copyOut(filepath.Join("kv", args[0], ".dc/ranges"))
@@ -65,8 +67,11 @@ func onRanges(verb, words, example, short, long string) *Command {
 	}
 }
 
+// tableTimeout is for how long a line for a table's ctl is tried again by default.
+const tableTimeout = time.Hour
+
 // tellTable writes a line to a table's ctl until the answer is not "try again". Not through an os.File, which would do that unseen.
-func (e *Env) tellTable(table, line string) error {
+func (e *Env) tellTable(table, line string, timeout time.Duration) error {
 	path, err := e.inTree(filepath.Join("kv", table, ".dc/ctl"))
 	if err != nil {
 		return err
@@ -81,6 +86,9 @@ func (e *Env) tellTable(table, line string) error {
 		case nil:
 			return nil
 		case unix.EAGAIN, unix.EINTR:
+			if time.Since(began) >= timeout {
+				return fmt.Errorf("gave up after %s; see dcctl why and dcctl kv top %s", timeout, table)
+			}
 			fmt.Fprintf(e.Stderr, "dcctl: not done after %s, still waiting (see dcctl why and dcctl kv top %s)\n",
 				time.Since(began).Round(time.Second), table)
 		default:

@@ -56,9 +56,9 @@ func (o *indexOptions) run(ctx context.Context, env *Env, table string, words []
 		}
 		return printIndexes(env, indexes...)
 	case o.drop:
-		return env.tellTable(table, "drop-index "+words[0])
+		return env.tellTable(table, "drop-index "+words[0], tableTimeout)
 	case len(words) > 1:
-		if err := env.tellTable(table, "index "+strings.Join(words, " ")); err != nil {
+		if err := env.tellTable(table, "index "+strings.Join(words, " "), tableTimeout); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package kvfs
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
@@ -111,7 +112,7 @@ type jsonRow struct {
 func parseJSONRow(line []byte) (client.KVPair, error) {
 	r, err := strict.JSON[jsonRow](strict.TrimLine(line))
 	if err != nil {
-		return client.KVPair{}, err
+		return client.KVPair{}, cmp.Or(notJSONLines(line), err)
 	}
 	if r.Op != nil && *r.Op != "put" {
 		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `"op" is %.20q, but a load can only put rows`, *r.Op)
@@ -125,6 +126,19 @@ func parseJSONRow(line []byte) (client.KVPair, error) {
 	}
 	value, err := textOrBase64("value", r.Value, r.Value64)
 	return client.KVPair{Key: string(key), Value: value}, err
+}
+
+// notJSONLines explains a line that starts a JSON array, or an object that goes on in the next line.
+func notJSONLines(line []byte) error {
+	switch line = bytes.TrimSpace(strict.TrimBOM(line)); {
+	case bytes.HasPrefix(line, []byte("[")):
+		return dc.Errorf(dc.Invalid, "", "",
+			"this is a JSON array, but each row must be an object on a line of its own; convert it with jq -c '.[]'")
+	case bytes.HasPrefix(line, []byte("{")) && !bytes.Contains(line, []byte("}")):
+		return dc.Errorf(dc.Invalid, "", "",
+			"the JSON object does not end on this line; if it is indented over several lines, convert it with jq -c .")
+	}
+	return nil
 }
 
 func textOrBase64(field string, text *string, decoded *[]byte) ([]byte, error) {
@@ -145,7 +159,8 @@ func parseTSVRow(line []byte) (client.KVPair, error) {
 	_, afterCR, _ := bytes.Cut(line, []byte{'\r'})
 	switch {
 	case !ok:
-		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `neither {"key":..,"value":..} nor KEY<TAB>VALUE: %.60q`, line)
+		return client.KVPair{}, cmp.Or[error](notJSONLines(line),
+			dc.Errorf(dc.Invalid, "", "", `neither {"key":..,"value":..} nor KEY<TAB>VALUE: %.60q`, line))
 	case bytes.ContainsRune(afterCR, '\t'): // several rows, which would be loaded as one
 		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "",
 			`lines must end in LF or CRLF, not in CR alone; write a CR in a key or value as \r`)

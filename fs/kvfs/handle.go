@@ -25,6 +25,9 @@ var _ Replacer = (*client.KV)(nil)
 type openRows struct {
 	values valuefile.Mount
 	locks  rowLocks
+
+	backups  backups
+	removers removers
 }
 
 // A handle is an open row.
@@ -44,6 +47,7 @@ func (f *row) newHandle(flags uint32) *handle {
 func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (synth.Node, synth.Handle, error) {
 	f := &row{store: d.store, open: d.open, table: d.table, path: path}
 	h := f.newHandle(flags)
+	h.value.temporary = isTemporary(path, mode, 0)
 	var err error
 	h.Handle, err = d.open.values.Create(ctx, f.Key(), h.value, flags,
 		func(ctx context.Context) (valuefile.Version, bool, error) {
@@ -57,6 +61,7 @@ func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (s
 			return versionOf(r, nil), r.Revision == r.Created && r.Size == 0, err
 		})
 	if err != nil {
+		d.open.backups.noteWrite(h.row, err)
 		return nil, nil, err
 	}
 	f.creator.Set(ctx)
@@ -65,6 +70,18 @@ func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (s
 
 // Flush also tells close(2) of a lost lock.
 func (h *handle) Flush(ctx context.Context) error { return cmp.Or(h.Handle.Flush(ctx), h.lost()) }
+
+// Close also frees the unique values of a row that is left half-written.
+func (h *handle) Close(ctx context.Context) error {
+	err := h.Handle.Close(ctx)
+	if v := h.value; v.reserving {
+		release := client.KVPut{How: client.KVTouch, IfCreated: v.created, Release: true}
+		if _, failed := v.store.Put(synth.AsNode(ctx), v.table, v.path, release); dc.KindOf(failed) != dc.Stale {
+			err = cmp.Or(err, failed)
+		}
+	}
+	return err
+}
 
 // A value is the valuefile.Store of an open row.
 type value struct {
@@ -76,6 +93,12 @@ type value struct {
 	// unbound, so that `echo x > row` does not fail when somebody else's mv comes between its open and its write; a
 	// row made with O_EXCL is its maker's.
 	bound bool
+
+	temporary bool        // see isTemporary
+	reserving bool        // see client.KVRow
+	revision  dc.Revision // of the last put
+
+	lease *client.LockLease // see putWhileLocked
 }
 
 func versionOf(r client.KVRow, data []byte) valuefile.Version {
@@ -103,10 +126,11 @@ func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error
 	}
 	p := client.KVPut{How: c.How, Data: c.Data, Offset: c.Offset, IfCreated: v.created, IfRevision: c.IfRevision}
 	p.Undo = c.Strict && len(c.Data) > 0
+	p.Reserve = c.IfRevision != 0 && !c.Strict // it may be undone
 	if !v.bound && c.How != client.KVPatch {
 		p.IfCreated, p.MustExist = 0, true
 	}
-	r, err := v.putByName(ctx, p)
+	r, err := v.putEdited(ctx, p)
 	if dc.KindOf(err) == dc.Unsupported && p.IfRevision != 0 && !c.Strict { // a node runs release 0.11
 		p.IfRevision = 0
 		r, err = v.putByName(ctx, p)
@@ -117,7 +141,7 @@ func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error
 	if err != nil {
 		return 0, err
 	}
-	v.bound, v.created = true, r.Created
+	v.bound, v.created, v.reserving, v.revision = true, r.Created, r.Reserving, r.Revision
 	if !c.Expires.IsZero() {
 		err = v.store.SetTTL(ctx, v.table, v.path, max(time.Millisecond, time.Until(c.Expires)))
 	}
@@ -125,6 +149,7 @@ func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error
 }
 
 func (v *value) Remove(ctx context.Context, ifRevision dc.Revision) error {
+	v.open.backups.noteWrite(v.locks.row, dc.Invalid) // only a refused write removes its row
 	if s, ok := v.store.(Replacer); ok {
 		return s.RemoveIf(ctx, v.table, v.path, ifRevision)
 	}

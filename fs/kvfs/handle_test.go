@@ -40,3 +40,19 @@ with open("t/row", "r+") as f:
         f.seek(0); f.truncate(); print(repr(f.read()))
         f.write(value); f.flush(); print(open("t/row").read())'`, "second\n''\nsecond\n3\n''\n3")
 }
+
+func TestAFullLogKeepsItsLines(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir t; echo old > t/row; exec 3> t/row; echo one >&3; sleep 1.1; echo two >&3
+		dd if=/dev/zero bs=1M count=1 status=none 2>&1 >&3 | grep -o 'too large'
+		echo three >&3; exec 3>&-; tr -d '\0' < t/row`, "too large\none\ntwo\nthree")
+}
+
+func TestAWriteFollowsTheTruncationOfAnotherDescriptor(t *testing.T) {
+	dir, _ := mount(t)
+	const old = `mkdir -p t; printf old-old > t/row; `
+	expect(t, dir, old+`exec 3<> t/row 4> t/row; printf new >&3; cat t/row; exec 3>&- 4>&-; cat t/row`, "newnew")
+	expect(t, dir, old+`exec 4> t/row; printf new >> t/row; exec 4>&-; cat t/row`, "new")
+	expect(t, dir, old+`exec 4> t/row; sleep 1.1; (printf new >> t/row) 4>&-; exec 4>&-; cat t/row`, "new")
+	expect(t, dir, old+`exec 8> t/row 9> t/row; flock 8; printf +new >> t/row; exec 8>&- 9>&-; cat t/row`, "old-old+new")
+}

@@ -101,6 +101,11 @@ type leading struct{ *replica.Memory }
 // mount mounts the room and gives its directory and what is behind it.
 func mount(t *testing.T) (string, *store) {
 	t.Helper()
+	s := newStore(t)
+	return mountTree(t, kvfs.New(s)), s
+}
+
+func newStore(t *testing.T) *store {
 	lead := &leading{}
 	kind := kv.New(kv.Config{Replicas: lead}).Kind()
 	s := &store{local: rpc.NewLocal(), tables: map[string]client.Descriptor{}}
@@ -109,8 +114,14 @@ func mount(t *testing.T) (string, *store) {
 	t.Cleanup(lead.Close)
 	c := client.New(client.Config{Node: 1, Nodes: wire{s.local}, Directory: wire{s.local}})
 	s.KV = client.NewKV(c, client.NewMeta(c))
+	return s
+}
+
+func mountTree(t *testing.T, tree synth.Dir) string {
+	t.Helper()
 	m, err := fs.Mount(fs.Config{
-		Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: 1, Rooms: map[string]synth.Dir{"kv": kvfs.New(s)}, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: 1, Rooms: map[string]synth.Dir{"kv": tree},
+		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	if err != nil {
 		t.Skipf("cannot mount here: %v", err)
@@ -122,7 +133,7 @@ func mount(t *testing.T) (string, *store) {
 			t.Errorf("unmount: %v", err)
 		}
 	})
-	return filepath.Join(m.Path(), "kv"), s
+	return filepath.Join(m.Path(), "kv")
 }
 
 // expect runs a shell script in dir and checks all that it prints.

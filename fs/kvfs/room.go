@@ -156,7 +156,7 @@ func (r *root) Rmdir(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return r.store.DropTable(ctx, t, true)
+	return r.store.DropTable(r.open.removers.with(ctx, t.ID), t, true)
 }
 
 // key is a file's identity. A table's id is in it, so that a table made anew under an old name is another directory; a directory's ends in
@@ -297,7 +297,11 @@ func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, 
 }
 
 func (d *dir) Unlink(ctx context.Context, name string) error {
-	return d.store.Remove(ctx, d.table, join(d.path, segmentOf(name)), false)
+	path := join(d.path, segmentOf(name))
+	if original, ok := d.open.backups.onlyCopy(ctx, rowID{d.table.ID, path}); ok {
+		return d.store.Rename(ctx, d.table, path, original, true)
+	}
+	return d.store.Remove(d.open.removers.with(ctx, d.table.ID), d.table, path, false)
 }
 
 func (d *dir) Rmdir(ctx context.Context, name string) error {
@@ -305,7 +309,7 @@ func (d *dir) Rmdir(ctx context.Context, name string) error {
 		return dc.Errorf(dc.Denied, "kv.remove", name,
 			"the control directory cannot be removed; it belongs to the table")
 	}
-	return d.store.Remove(ctx, d.table, join(d.path, segmentOf(name)), true)
+	return d.store.Remove(d.open.removers.with(ctx, d.table.ID), d.table, join(d.path, segmentOf(name)), true)
 }
 
 func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newName string, flags uint32) error {
@@ -316,7 +320,7 @@ func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newNam
 	if flags&^unix.RENAME_NOREPLACE != 0 {
 		return dc.Errorf(dc.Invalid, "kv.rename", name, "RENAME_NOREPLACE is the only rename flag supported here")
 	}
-	return d.store.Rename(ctx, d.table, join(d.path, segmentOf(name)), join(to.path, segmentOf(newName)), flags&unix.RENAME_NOREPLACE != 0)
+	return d.rename(ctx, join(d.path, segmentOf(name)), join(to.path, segmentOf(newName)), flags != 0)
 }
 
 var errOtherTable = fmt.Errorf("rows can only be renamed inside their table; copy the row and remove the original")

@@ -51,6 +51,7 @@ func (f *row) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 		return nil, err
 	}
 	h.value.opened, h.value.created = r.Created, r.Created
+	h.value.temporary = isTemporary(f.path, r.Mode, r.Size)
 	h.Handle = f.open.values.Open(ctx, f.Key(), h.value, flags, versionOf(*r, nil))
 	return h, nil
 }

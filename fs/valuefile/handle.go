@@ -81,6 +81,9 @@ type Handle struct {
 
 	holding atomic.Bool // readers may be waiting for this descriptor
 	used    atomic.Bool // it has been written or closed
+	locked  atomic.Bool // it was used for a lock
+
+	hasWritten atomic.Bool
 	// emptied is the revision that this descriptor has truncated without committing that; 0 if there is none.
 	emptied atomic.Uint64
 

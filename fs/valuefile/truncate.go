@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -25,6 +27,9 @@ const (
 
 // Resize is ftruncate(2).
 func (h *Handle) Resize(ctx context.Context, size int64) error {
+	if size > 0 {
+		h.followTruncations(ctx)
+	}
 	if err := h.lock(ctx); err != nil {
 		return err
 	}
@@ -97,7 +102,7 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 	defer h.unlock()
 	err := h.truncateNow(ctx, soon)
 	h.cancelTruncation()
-	h.writer.locked = true
+	h.locked.Store(true)
 	h.writer.keep()
 	h.letReadersGo(ctx)
 	return err
@@ -162,7 +167,7 @@ func (h *Handle) Close(ctx context.Context) error {
 		ctx = synth.AsOpener(ctx, h.who)
 		err = h.truncateNow(ctx, h.writer.due)
 	}
-	if !h.writer.locked { // a lock is given up only after this, and its next holder is waiting
+	if !h.locked.Load() { // a lock is given up only after this, and its next holder is waiting
 		h.writer.replacement.EndLazily()
 	}
 	h.letReadersGo(ctx)
@@ -191,6 +196,30 @@ func (h *Handle) awaitEmptying(ctx context.Context) {
 				other.unlock()
 			}
 		case <-ctx.Done():
+		}
+	}
+}
+
+// followTruncations commits the truncations of other descriptors before a write that would otherwise keep the old
+// bytes. It leaves one that another process has just made, whose write is probably on its way, and those of a file that
+// is locked, whose waiters have opened it with `9>`.
+func (h *Handle) followTruncations(ctx context.Context) {
+	others := h.mount.handles(h.key)
+	replaces := h.emptied.Load() != 0 || h.flags&unix.O_TRUNC != 0 && !h.hasWritten.Load()
+	if len(others) == 1 || replaces || slices.ContainsFunc(others, func(o *Handle) bool { return o.locked.Load() }) {
+		return
+	}
+	for _, other := range others {
+		if other.emptied.Load() == 0 {
+			continue
+		}
+		caller := callerOf(ctx)
+		precedes := time.Since(other.openedAt) > dc.MaxReplaceIdle || singleThreaded(caller) && other.heldBy(caller)
+		if precedes && other.lock(ctx) == nil {
+			if due := other.writer.due; due != never {
+				other.writer.untold = other.truncateNow(synth.AsOpener(ctx, other.who), due)
+			}
+			other.unlock()
 		}
 	}
 }

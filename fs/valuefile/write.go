@@ -33,7 +33,6 @@ type writer struct {
 	idle        time.Duration
 
 	wrote, resized bool
-	locked         bool  // the descriptor was used for a lock
 	lastSize       int   // of the last write that succeeded
 	tooLarge       error // the replacement was undone, and its later writes fail too
 	untold         error // for the next close(2)
@@ -42,6 +41,7 @@ type writer struct {
 // Write commits data before it returns.
 func (h *Handle) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	h.awaitEmptying(ctx)
+	h.followTruncations(ctx)
 	if err := h.lock(ctx); err != nil {
 		return 0, err
 	}
@@ -81,6 +81,7 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 	w := &h.writer
 	empty := w.truncated
 	h.used.Store(true)
+	h.hasWritten.Store(true)
 	h.cancelTruncation() // whatever comes of the write, the close has no more to do
 	if begins {
 		if err := h.begin(ctx); err != nil {
@@ -91,19 +92,23 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 			h.letReadersGo(ctx)
 		}
 	}
+	// A writer that pauses so much writes a log, which readers have seen. If that is full, only this write fails.
+	isLog := w.idle > dc.MaxReplaceIdle
 	old := int64(0)
 	if w.previous != nil && !empty {
 		old = w.base.Size
 	}
 	if err := h.store.CheckSize(c.size(old)); err != nil {
-		h.undo(ctx, err)
+		if !isLog {
+			h.undo(ctx, err)
+		}
 		return err
 	}
 	if empty {
 		c = Change{How: client.KVReplace, Data: c.Apply(nil)}
 	}
 	if err := h.commit(ctx, c); err != nil {
-		if kind := dc.KindOf(err); kind == dc.OverQuota || kind == dc.Exists { // by a quota or a unique index
+		if kind := dc.KindOf(err); kind == dc.OverQuota && !isLog || kind == dc.Exists || kind == dc.TooLarge {
 			h.undo(ctx, err)
 		}
 		return err

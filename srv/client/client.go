@@ -62,6 +62,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Format013 says the same of 0.13.
+	Format013 dc.Gate
 }
 
 const (

@@ -26,6 +26,9 @@ type KVRow struct {
 	Mode     uint32
 	UID, GID uint32
 	Expires  time.Time // when it goes by itself; zero: it stays
+	// Reserving, in the result of a put with Reserve, says that a put with Release must follow unless the row is
+	// completed or removed.
+	Reserving bool
 }
 
 // KVHow says how a put changes a value.
@@ -54,6 +57,13 @@ type KVPut struct {
 	IfRevision dc.Revision
 	// Undo, with IfRevision, puts back what a failed replacement has replaced. It may exceed the quota.
 	Undo bool
+
+	// The rest has no effect until the upgrade to 0.13 is finalized.
+
+	// Temporary makes unique indexes leave the row out until it is renamed or written again.
+	Temporary bool
+	// Reserve keeps the row's unique values for it if the put leaves it half-written. Release, with KVTouch, frees them.
+	Reserve, Release bool
 }
 
 // KVPair is a key and its value.
@@ -238,10 +248,12 @@ type rowRecord interface {
 	GetMode() uint32
 	GetUid() uint32
 	GetGid() uint32
+	GetReserving() bool
 }
 
 func kvRow(r rowRecord) KVRow {
 	row := KVRow{Dir: r.GetDir(), Size: int64(r.GetSize()), Revision: dc.Revision(r.GetRevision()), Created: dc.Revision(r.GetCreated()), Mode: r.GetMode(), UID: r.GetUid(), GID: r.GetGid()}
+	row.Reserving = r.GetReserving()
 	if r.GetMtimeMs() != 0 {
 		row.ModTime = time.UnixMilli(r.GetMtimeMs())
 	}
@@ -262,6 +274,9 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 	if err := k.c.checkCondition(p.IfRevision); err != nil {
 		return KVRow{}, err
 	}
+	if k.c.cfg.Format013.Check() != nil { // a leader of 0.12 would log the fields of a batch
+		p.Temporary, p.Reserve, p.Release = false, false, false
+	}
 	replacement, continues := replacementOf(ctx).step()
 	var row *KVRow
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
@@ -274,6 +289,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
 					IfRevision: uint64(p.IfRevision), Replacement: replacement, Undo: p.Undo,
+					Temporary: p.Temporary, Reserve: p.Reserve, Release: p.Release,
 				})
 			})
 			return new(kvRow(reply.GetRow())), err
@@ -287,6 +303,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 		with.continues = continues
 		put := &command.KVPut{
 			IfRevision: uint64(p.IfRevision), Undo: p.Undo && p.IfRevision != 0,
+			Temporary: p.Temporary, Reserve: p.Reserve, Release: p.Release,
 			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), // it may outlast this call
 			Offset: uint64(p.Offset), Exclusive: p.Exclusive,
 			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
@@ -300,10 +317,25 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 	return *row, nil
 }
 
+type removerKey struct{}
+
+// WithRemover names who removes rows with ctx; 0 is nobody. If the same remover then drops the emptied table, and that
+// has a trash, the rows go there with it.
+func WithRemover(ctx context.Context, remover uint64) context.Context {
+	return context.WithValue(ctx, removerKey{}, remover)
+}
+
+func removerOf(ctx context.Context) uint64 {
+	remover, _ := ctx.Value(removerKey{}).(uint64)
+	return remover
+}
+
 // Remove removes a row, or an empty directory if dir.
 func (k *KV) Remove(ctx context.Context, t Descriptor, key string, dir bool) error {
 	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.Remove(ctx, &dcpb.KVRemoveRequest{Header: h, Table: t.ID, Key: []byte(key), Dir: dir})
+		return c.Remove(ctx, &dcpb.KVRemoveRequest{
+			Header: h, Table: t.ID, Key: []byte(key), Dir: dir, Remover: removerOf(ctx),
+		})
 	})
 	return err
 }

@@ -29,7 +29,7 @@ type KVIndex struct {
 type KVIndexStat struct {
 	KVIndex
 	Building bool
-	Failure  string // why a unique index does not hold
+	Failure  string // why a unique index does not hold, or why the build has stopped
 	Percent  int    // of the build; 100 only when it is done
 	Rows     uint64 // in the index
 	Skipped  uint64 // rows that are not JSON or have no value in the field
@@ -90,6 +90,7 @@ func (k *KV) changeIndexes(ctx context.Context, t Descriptor, c *command.KVSetTa
 func indexStats(home *dcpb.KVStatReply, said map[dc.GroupID]*dcpb.KVStatReply) (all []KVIndexStat) {
 	for _, defined := range home.Indexes {
 		spec, total := defined.Spec, uint64(0)
+		overQuota, overfull := false, false
 		st := KVIndexStat{Percent: 100, KVIndex: KVIndex{
 			Name: spec.Name, Text: spec.Text, Field: spec.Field, Unique: spec.Unique, Language: spec.Language,
 		}}
@@ -104,10 +105,16 @@ func indexStats(home *dcpb.KVStatReply, said map[dc.GroupID]*dcpb.KVStatReply) (
 			}
 			st.add(info, r.Rows)
 			total += r.Rows
+			overQuota, overfull = overQuota || info.OverQuota, overfull || info.Overfull
 		}
-		if spec.Failed {
+		switch {
+		case overQuota:
+			st.Failure = quotaFailure
+		case spec.Failed && overfull:
+			st.Failure = overfullFailure
+		case spec.Failed:
 			st.Failure = uniqueFailure
-		} else if spec.Unique && !spec.Verified {
+		case spec.Unique && !spec.Verified:
 			st.Building = true
 		}
 		if st.Building {

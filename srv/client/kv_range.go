@@ -178,8 +178,12 @@ func (k *KV) wholeGroups(ctx context.Context, want int) ([]uint64, error) {
 		if err != nil || !reply.Coming && len(reply.Groups) > 0 {
 			return reply.GetGroups(), err
 		}
-		if err := inTime(ctx, "kv.move",
-			"groups do not have all their replicas yet; try again, or see dcctl group ls"); err != nil {
+		err = inTime(ctx, "kv.move", "groups do not have all their replicas yet; try again, or see dcctl group ls")
+		if err != nil && reply.Down != "" {
+			return nil, dc.Errorf(dc.Unavailable, "kv.move", "", "a new group cannot get all its replicas while "+
+				"node %s is down; start the node or remove it, and try again", reply.Down)
+		}
+		if err != nil {
 			return nil, err
 		}
 		_ = sleep(ctx, 100*time.Millisecond)

@@ -83,7 +83,9 @@ func (k *KV) DropTable(ctx context.Context, t Descriptor, onlyIfEmpty bool) erro
 	defer cancel()
 	for d := (detour{}); ; {
 		_, err := kvCall(ctx, k.c.Mutate, t.Group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Drop(ctx, &dcpb.KVDropRequest{Header: h, Table: t.ID, OnlyIfEmpty: onlyIfEmpty})
+			return c.Drop(ctx, &dcpb.KVDropRequest{
+				Header: h, Table: t.ID, OnlyIfEmpty: onlyIfEmpty, Remover: removerOf(ctx),
+			})
 		})
 		if err == nil {
 			return k.freeName(ctx, t)

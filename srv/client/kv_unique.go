@@ -16,6 +16,11 @@ import (
 const (
 	// uniqueFailure names neither the value nor the rows, because everybody may read a table's stat.
 	uniqueFailure = "two rows have the same value; change one, and define the index again"
+	// The other reasons for which an index can fail.
+	overfullFailure = "a row has too many values or too long a number (MaxKVIndexValues, KVIndexStringBytes); " +
+		"change it, and define the index again"
+	quotaFailure = "the indexes are too large for the table's quota (KVIndexQuotaFactor); " +
+		"raise the quota, remove rows or drop an index"
 	// uniqueWait bounds how long CreateIndex waits to tell whether a unique index holds.
 	uniqueWait = 4 * time.Second
 )
@@ -101,19 +106,26 @@ func (k *KV) findDuplicate(ctx context.Context, t Descriptor, index, field strin
 func (k *KV) awaitUnique(ctx context.Context, t Descriptor, ix KVIndex) error {
 	ctx, cancel := context.WithTimeout(ctx, uniqueWait)
 	defer cancel()
-	failed := false
+	failure := ""
 	_ = whileBuilding(ctx, func() error { // the index is defined, whatever comes of this
 		st, err := k.TableStat(ctx, t)
 		for _, s := range st.Indexes {
-			if s.Name == ix.Name && s.Building {
+			if s.Name != ix.Name {
+				continue
+			}
+			if failure = s.Failure; failure == "" && s.Building {
 				return dc.Busy
 			}
-			failed = failed || s.Name == ix.Name && s.Failure != ""
 		}
 		return err
 	})
-	if !failed {
+	switch failure {
+	case "":
 		return nil
+	case overfullFailure:
+		return dc.Errorf(dc.TooLarge, "kv.ctl", t.Name, "index %s could not be built: %s", ix.Name, failure)
+	case quotaFailure:
+		return dc.Errorf(dc.OverQuota, "kv.ctl", t.Name, "index %s could not be built: %s", ix.Name, failure)
 	}
 	example := ""
 	if d, found := errors.AsType[duplicate](k.findDuplicate(ctx, t, ix.Name, ix.Field)); found {

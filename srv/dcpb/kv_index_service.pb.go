@@ -31,8 +31,10 @@ type KVIndexInfo struct {
 	Building      bool                   `protobuf:"varint,2,opt,name=building,proto3" json:"building,omitempty"`
 	Rows          uint64                 `protobuf:"varint,3,opt,name=rows,proto3" json:"rows,omitempty"`
 	Skipped       uint64                 `protobuf:"varint,4,opt,name=skipped,proto3" json:"skipped,omitempty"`
-	Pending       uint64                 `protobuf:"varint,115,opt,name=pending,proto3" json:"pending,omitempty"`          // changes that a text index does not have yet
-	LagMs         int64                  `protobuf:"varint,116,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"` // the age of the oldest
+	Pending       uint64                 `protobuf:"varint,115,opt,name=pending,proto3" json:"pending,omitempty"`                      // changes that a text index does not have yet
+	LagMs         int64                  `protobuf:"varint,116,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`             // the age of the oldest
+	OverQuota     bool                   `protobuf:"varint,130,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"` // the build has stopped, because the table's indexes are too large for its quota
+	Overfull      bool                   `protobuf:"varint,131,opt,name=overfull,proto3" json:"overfull,omitempty"`                    // a row has values that a unique index cannot hold
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -107,6 +109,20 @@ func (x *KVIndexInfo) GetLagMs() int64 {
 		return x.LagMs
 	}
 	return 0
+}
+
+func (x *KVIndexInfo) GetOverQuota() bool {
+	if x != nil {
+		return x.OverQuota
+	}
+	return false
+}
+
+func (x *KVIndexInfo) GetOverfull() bool {
+	if x != nil {
+		return x.Overfull
+	}
+	return false
 }
 
 // KVLookup selects rows by a JSON index. See kv.Lookup.
@@ -198,14 +214,17 @@ var File_kv_index_service_proto protoreflect.FileDescriptor
 
 const file_kv_index_service_proto_rawDesc = "" +
 	"\n" +
-	"\x16kv_index_service.proto\x12\x05dc.v1\x1a\x0ekv_index.proto\"\xb8\x01\n" +
+	"\x16kv_index_service.proto\x12\x05dc.v1\x1a\x0ekv_index.proto\"\xf5\x01\n" +
 	"\vKVIndexInfo\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x1a\n" +
 	"\bbuilding\x18\x02 \x01(\bR\bbuilding\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\x04R\x04rows\x12\x18\n" +
 	"\askipped\x18\x04 \x01(\x04R\askipped\x12\x18\n" +
 	"\apending\x18s \x01(\x04R\apending\x12\x15\n" +
-	"\x06lag_ms\x18t \x01(\x03R\x05lagMs\"\x9c\x01\n" +
+	"\x06lag_ms\x18t \x01(\x03R\x05lagMs\x12\x1e\n" +
+	"\n" +
+	"over_quota\x18\x82\x01 \x01(\bR\toverQuota\x12\x1b\n" +
+	"\boverfull\x18\x83\x01 \x01(\bR\boverfull\"\x9c\x01\n" +
 	"\bKVLookup\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\tR\x05index\x12\x14\n" +
 	"\x05equal\x18\x02 \x03(\fR\x05equal\x12\x14\n" +

@@ -783,6 +783,7 @@ type KVRowInfo struct {
 	Uid           uint32                 `protobuf:"varint,8,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,9,opt,name=gid,proto3" json:"gid,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,10,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // when it goes, cluster clock; 0: it stays
+	Reserving     bool                   `protobuf:"varint,130,opt,name=reserving,proto3" json:"reserving,omitempty"`                 // see command.KVRow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -885,6 +886,13 @@ func (x *KVRowInfo) GetExpiresMs() int64 {
 		return x.ExpiresMs
 	}
 	return 0
+}
+
+func (x *KVRowInfo) GetReserving() bool {
+	if x != nil {
+		return x.Reserving
+	}
+	return false
 }
 
 type KVGetRequest struct {
@@ -1246,7 +1254,10 @@ type KVPutRequest struct {
 	Mode          uint32                 `protobuf:"varint,10,opt,name=mode,proto3" json:"mode,omitempty"`
 	IfRevision    uint64                 `protobuf:"varint,11,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,12,opt,name=replacement,proto3" json:"replacement,omitempty"` // not 0: the put is a step of this replacement, and readers wait for its end
-	Undo          bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                // see command.KVPut
+	Undo          bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                // see command.KVPut, also for the rest
+	Temporary     bool                   `protobuf:"varint,130,opt,name=temporary,proto3" json:"temporary,omitempty"`
+	Reserve       bool                   `protobuf:"varint,131,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	Release       bool                   `protobuf:"varint,132,opt,name=release,proto3" json:"release,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1372,6 +1383,27 @@ func (x *KVPutRequest) GetUndo() bool {
 	return false
 }
 
+func (x *KVPutRequest) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *KVPutRequest) GetReserve() bool {
+	if x != nil {
+		return x.Reserve
+	}
+	return false
+}
+
+func (x *KVPutRequest) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
 type KVChangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1431,6 +1463,7 @@ type KVRemoveRequest struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
 	IfRevision    uint64                 `protobuf:"varint,5,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"` // see command.KVRemove
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1496,6 +1529,13 @@ func (x *KVRemoveRequest) GetDir() bool {
 func (x *KVRemoveRequest) GetIfRevision() uint64 {
 	if x != nil {
 		return x.IfRevision
+	}
+	return 0
+}
+
+func (x *KVRemoveRequest) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
 	}
 	return 0
 }
@@ -3520,6 +3560,7 @@ type KVDropRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	OnlyIfEmpty   bool                   `protobuf:"varint,3,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"` // see command.KVDrop
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3573,6 +3614,13 @@ func (x *KVDropRequest) GetOnlyIfEmpty() bool {
 		return x.OnlyIfEmpty
 	}
 	return false
+}
+
+func (x *KVDropRequest) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
 }
 
 var File_kv_service_proto protoreflect.FileDescriptor
@@ -3632,7 +3680,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\aholders\x18\x01 \x03(\v2\x1c.dc.command.v1.KVValueHolderR\aholders\"k\n" +
 	"\x0eKVCarryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x122\n" +
-	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\xeb\x01\n" +
+	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\x8a\x02\n" +
 	"\tKVRowInfo\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x12\n" +
@@ -3645,7 +3693,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\xb4\x02\n" +
+	" \x01(\x03R\texpiresMs\x12\x1d\n" +
+	"\treserving\x18\x82\x01 \x01(\bR\treserving\"\xb4\x02\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3681,7 +3730,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"M\n" +
 	"\vKVListReply\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\x12\x18\n" +
-	"\acommits\x18_ \x01(\x04R\acommits\"\xe2\x02\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"\xb7\x03\n" +
 	"\fKVPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3699,17 +3748,21 @@ const file_kv_service_proto_rawDesc = "" +
 	"\vif_revision\x18\v \x01(\x04R\n" +
 	"ifRevision\x12 \n" +
 	"\vreplacement\x18\f \x01(\x06R\vreplacement\x12\x12\n" +
-	"\x04undo\x18F \x01(\bR\x04undo\"O\n" +
+	"\x04undo\x18F \x01(\bR\x04undo\x12\x1d\n" +
+	"\ttemporary\x18\x82\x01 \x01(\bR\ttemporary\x12\x19\n" +
+	"\areserve\x18\x83\x01 \x01(\bR\areserve\x12\x19\n" +
+	"\arelease\x18\x84\x01 \x01(\bR\arelease\"O\n" +
 	"\rKVChangeReply\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\"\n" +
-	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\x93\x01\n" +
+	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\xae\x01\n" +
 	"\x0fKVRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x04 \x01(\bR\x03dir\x12\x1f\n" +
 	"\vif_revision\x18\x05 \x01(\x04R\n" +
-	"ifRevision\"s\n" +
+	"ifRevision\x12\x19\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover\"s\n" +
 	"\x0eKVMkdirRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3900,11 +3953,12 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x0eKVSplitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\"p\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"\x8b\x01\n" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xeb\f\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty\x12\x19\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover2\xeb\f\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +

@@ -3354,6 +3354,7 @@ type MetaGroupsReply struct {
 	Groups        []uint64               `protobuf:"varint,1,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	Coming        bool                   `protobuf:"varint,2,opt,name=coming,proto3" json:"coming,omitempty"` // more will be there soon
 	Nodes         uint32                 `protobuf:"varint,3,opt,name=nodes,proto3" json:"nodes,omitempty"`   // that have room for one
+	Down          string                 `protobuf:"bytes,4,opt,name=down,proto3" json:"down,omitempty"`      // with coming: the name of a member that is down, if any
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3407,6 +3408,13 @@ func (x *MetaGroupsReply) GetNodes() uint32 {
 		return x.Nodes
 	}
 	return 0
+}
+
+func (x *MetaGroupsReply) GetDown() string {
+	if x != nil {
+		return x.Down
+	}
+	return ""
 }
 
 var File_meta_service_proto protoreflect.FileDescriptor
@@ -3716,11 +3724,12 @@ const file_meta_service_proto_rawDesc = "" +
 	"\rMetaDropReply\"N\n" +
 	"\x11MetaGroupsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04want\x18\x02 \x01(\rR\x04want\"W\n" +
+	"\x04want\x18\x02 \x01(\rR\x04want\"k\n" +
 	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xd0\v\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes\x12\x12\n" +
+	"\x04down\x18\x04 \x01(\tR\x04down2\xd0\v\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +

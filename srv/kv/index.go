@@ -3,6 +3,7 @@ package kv
 import (
 	"context"
 	"iter"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
@@ -27,6 +28,7 @@ func (s *Service) changeIndexes(
 		}
 		c.CreateIndex = &command.KVIndexSpec{
 			Name: spec.Name, Text: spec.Text, Field: spec.Field, Unique: spec.Unique, Language: spec.Language,
+			Format013: s.cfg.Format013.Check() == nil,
 		}
 	} else {
 		ctx, c.DropIndex = replica.Freeing(ctx), asked.DropIndex
@@ -38,6 +40,9 @@ func (s *Service) changeIndexes(
 func (t *term) stepIndexes(ctx context.Context, table uint64) (int64, error) {
 	record := &command.KVTable{}
 	err := t.local(table, func(_ kv.Rows, open *kv.Table) { record = open.Record })
+	if !kv.NeedsIndexStep(record) && slices.ContainsFunc(record.Indexes, kv.Building) {
+		return t.in(retryAfter), nil // the build has stopped at the quota, and goes on if rows are removed
+	}
 	if err != nil || !kv.NeedsIndexStep(record) {
 		return 0, err
 	}
@@ -52,6 +57,7 @@ func indexInfos(t *kv.Table, nowMs int64) (infos []*dcpb.KVIndexInfo) {
 	for _, ix := range t.Record.Indexes {
 		infos = append(infos, &dcpb.KVIndexInfo{
 			Spec: ix.Spec, Building: kv.Building(ix), Rows: uint64(ix.Rows), Skipped: uint64(ix.Skipped),
+			OverQuota: kv.Building(ix) && kv.IndexesOverQuota(t.Record), Overfull: ix.Overfull > 0,
 		})
 		if ix.Spec.Text {
 			describeText(infos[len(infos)-1], t.Text(ix), nowMs)

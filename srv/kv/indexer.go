@@ -39,6 +39,9 @@ func sourceOf(spec *command.KVIndexSpec) (s textSource, err error) {
 		s.isJSON = true
 		s.field, err = jsonfield.ParsePath(spec.Field)
 	}
+	if spec.Format013 {
+		s.analyzer = s.analyzer.Second()
+	}
 	return s, err
 }
 
@@ -47,7 +50,7 @@ func (s textSource) document(key []byte, row *command.KVRow) text.Document {
 	doc := text.Document{Key: key, Revision: dc.Revision(row.GetRevision()), Text: row.GetValue(), Deleted: row == nil}
 	if s.isJSON {
 		found := s.field.Strings(doc.Text)
-		doc.Text, doc.Deleted = []byte(strings.Join(found, "\n")), len(found) == 0
+		doc.Text, doc.Deleted = []byte(strings.Join(found, text.Boundary)), len(found) == 0
 	}
 	return doc
 }

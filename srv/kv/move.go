@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replace"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -213,10 +214,19 @@ func (t *term) move(ctx context.Context, asked *move) error {
 	if err := t.copyLive(ctx, m); err != nil {
 		return err
 	}
+	// The records of replacements stay with this leader, so none may be under way when the range changes its group.
+	replaceable, err := t.replacements.ReadMany(ctx, func(k replace.Key) bool {
+		return k.Table == m.Table && kv.Span{Start: m.Start, End: m.End}.Has(dc.Route([]byte(k.Name), m.Hashed))
+	})
+	if err != nil {
+		return err
+	}
+	defer replaceable()
 	frozen := time.Now()
 	if m, err = t.release(ctx, m); err != nil {
 		return err
 	}
+	replaceable()
 	if err := t.conclude(ctx, m); err != nil {
 		return err
 	}
@@ -249,10 +259,11 @@ func (t *term) catchUp(ctx context.Context, m *command.KVMove, touches uint64) (
 		return 0, err
 	}
 	_, err = t.fill(ctx, m, func(rd storage.Reader, c *command.KVMoveStep) bool {
+		table := kv.TableRecord(rd, m.Table)
 		for size := 0; size < pageBytes && len(keys) > 0; keys = keys[1:] {
 			if key := []byte(keys[0]); kv.Covers(m, key) {
 				rec := kv.Record(rd, key)
-				c.Records, size = append(c.Records, rec), size+len(rec.Key)+len(rec.Value)
+				c.Records, size = append(c.Records, rec), size+len(rec.Key)+len(rec.Value)+kv.IndexingBytes(table, rec)
 			}
 		}
 		return len(keys) > 0

@@ -49,6 +49,9 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	case c.GetJoin() != nil:
 		return &command.KVResult{}, s.join(ctx, rep, c.GetJoin())
 	case c.GetEndTrash() != nil:
+		if c.GetEndTrash().Restore {
+			awaitRestored(ctx, rep, c.GetEndTrash().Id)
+		}
 		_, err := s.changeTable(ctx, op, r.Header, c.GetEndTrash().Id, c.GetEndTrash())
 		return &command.KVResult{}, err
 	case c.GetUniqueStep() != nil:

@@ -30,6 +30,7 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 		return nil, err
 	}
 	defer done()
+	s.replacements.Truncates(rowKey(r.Table, r.Key), r.Replacement, rpc.Principal(r.Header).Node)
 	key := shortlease.Key{Table: r.Table, Name: string(r.Key)}
 	s.shortLeases.Await(dc.GroupID(r.Header.GetGroup()), rpc.RequestID(r.Header), key)
 	return &dcpb.KVChangeReply{}, s.revokeRow(ctx, r.Header, r.Table, r.Key)
@@ -97,10 +98,15 @@ func (s *Service) checkCondition(ifRevision uint64) error {
 	return nil
 }
 
-// stepAll records the replacements of a batch. A put that would have to wait for a reader loses its key, so that the
-// machine refuses it and its client sends it again alone.
+// stepAll records the replacements of a batch. A put that would have to wait loses its key, so that the machine
+// refuses it and its client sends it again alone.
 func (s *Service) stepAll(r *dcpb.KVPutsRequest) (done func()) {
 	puts := r.Puts.Puts
+	for i, p := range puts {
+		if addsToValue(p) && s.replacements.Truncating(rowKey(r.Puts.Table, p.Key), rpc.Principal(r.Header).Node) {
+			puts[i] = &command.KVPut{Owner: p.Owner}
+		}
+	}
 	var steps []func()
 	for i, id := range r.Replacements[:min(len(r.Replacements), len(puts))] {
 		if done, ok := s.replacements.TryStep(rowKey(r.Puts.Table, puts[i].Key), id); ok {
@@ -114,6 +120,11 @@ func (s *Service) stepAll(r *dcpb.KVPutsRequest) (done func()) {
 			done()
 		}
 	}
+}
+
+// addsToValue tells whether the result of a put depends on the old value.
+func addsToValue(c *command.KVPut) bool {
+	return c.How != command.KVHow_KV_HOW_REPLACE && c.How != command.KVHow_KV_HOW_TOUCH
 }
 
 func readByTxn(c *command.KVTxn) func(replace.Key) bool {

@@ -204,9 +204,16 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 		Table: r.Table, Key: r.Key, How: command.KVHow(r.How), Data: r.Data, Offset: r.Offset, Exclusive: r.Exclusive,
 		MustExist: r.MustExist, IfCreated: r.IfCreated, Owner: owner(rpc.Principal(r.Header), r.Mode),
 		IfRevision: r.IfRevision, Undo: r.Undo && r.IfRevision != 0,
+		Temporary: r.Temporary, Reserve: r.Reserve, Release: r.Release,
 	}
 	if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 		return nil, err
+	}
+	s.limitToFormat(c)
+	if addsToValue(c) {
+		if err := s.replacements.AwaitTruncation(ctx, rowKey(c.Table, c.Key), rpc.Principal(r.Header).Node); err != nil {
+			return nil, err
+		}
 	}
 	done, err := s.step(ctx, r.Header, c, r.Replacement)
 	if err != nil {
@@ -214,6 +221,13 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 	}
 	defer done()
 	return s.change(ctx, "kv.put", r.Header, c)
+}
+
+// limitToFormat clears what a replica of 0.12 would ignore. A client may see the gate open a moment before this node.
+func (s *Service) limitToFormat(c *command.KVPut) {
+	if s.cfg.Format013.Check() != nil {
+		c.Temporary, c.Reserve, c.Release = false, false, false
+	}
 }
 
 func checkPut(c *command.KVPut) error {
@@ -237,6 +251,7 @@ func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVR
 		if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 			return nil, err
 		}
+		s.limitToFormat(c)
 	}
 	if err := s.blankRefused(ctx, r); err != nil {
 		return nil, err
@@ -250,9 +265,14 @@ func (s *Service) Remove(ctx context.Context, r *dcpb.KVRemoveRequest) (*dcpb.KV
 	if err := cmp.Or(kv.CheckKey("kv.remove", r.Key), s.checkCondition(r.IfRevision)); err != nil {
 		return nil, err
 	}
-	return s.change(ctx, "kv.remove", r.Header, &command.KVRemove{
-		Table: r.Table, Key: r.Key, Dir: r.Dir, IfRevision: r.IfRevision,
-	})
+	c := &command.KVRemove{Table: r.Table, Key: r.Key, Dir: r.Dir, IfRevision: r.IfRevision}
+	c.Remover = s.removerOf(r.Header, r.Table, r.Remover)
+	reply, err := s.change(ctx, "kv.remove", r.Header, c)
+	if c.Remover != 0 && dc.KindOf(err) == dc.NoSpace { // on a full disk, removing must free space
+		c.Remover = 0
+		return s.change(ctx, "kv.remove", r.Header, c)
+	}
+	return reply, err
 }
 
 // Mkdir makes a directory of a table.
@@ -294,6 +314,12 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)}
 	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, perm), c); err != nil {
 		return nil, err
+	}
+	if leading, _, err := s.admit("kv.load", r.Header); err == nil {
+		check := func(rd kv.Rows, t *kv.Table) error { return t.CheckLoadEntries(rd, c) }
+		if err := leading.Local(withTable("kv.load", r.Table, check)); dc.KindOf(err) == dc.TooLarge {
+			return nil, err
+		}
 	}
 	return s.change(ctx, "kv.load", r.Header, c)
 }

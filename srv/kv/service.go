@@ -47,6 +47,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Format013 says the same of 0.13.
+	Format013 dc.Gate
 	// Leases lets nodes keep rows under read leases. It must be the same on all replicas.
 	Leases bool
 
@@ -181,7 +183,12 @@ func keysOf(op proto.Message) (table uint64, keys [][]byte) {
 // frees tells whether a command makes room, or ends what others wait for, so that it is accepted when the disk has reached its reserve.
 func frees(op proto.Message) bool {
 	switch op := op.(type) {
-	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold,
+	case *command.KVRemove:
+		return op.Remover == 0
+	case *command.KVRemovedStep:
+		return true
+	case *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance,
+		*command.KVJoin, *command.KVTell, *command.KVTold,
 		*command.KVLand, *command.KVSettle, *command.KVHolders, *command.EndTrash:
 		return true
 	case *command.KVFinish, *command.KVResolve:
@@ -218,7 +225,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	}
 	c := kv.Command(s.version(op), op)
 	c.Origins = s.cfg.Format012.Check() == nil
-	c.AnyRanges = c.Origins
+	c.AnyRanges, c.Format013 = c.Origins, s.cfg.Format013.Check() == nil
 	var err error
 	if c.ElsewhereBytes, err = s.elsewhereBytes(ctx, r, op); err != nil {
 		return nil, err
@@ -285,6 +292,7 @@ func rowInfo(key []byte, r *command.KVRow) *dcpb.KVRowInfo {
 	info := &dcpb.KVRowInfo{
 		Key: key, Dir: r.Dir, Size: r.Size, Revision: r.Revision, Created: r.Created, MtimeMs: r.MtimeMs, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, ExpiresMs: r.ExpiresMs,
 	}
+	info.Reserving = r.Reserving
 	if r.Emptied {
 		info.Created = 0 // as of any directory that nobody made
 	}

@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -40,6 +41,7 @@ type term struct {
 	prunes                       *chore // the same
 	leases                       rowLeases
 	reports                      *chore // of tables in the trash
+	removals                     *chore // of removed rows that a table with a trash keeps
 	indexing                     *chore // builds and removes indexes
 	texts                        *chore // updates text indexes
 	quotas                       sharedquota.Meter
@@ -139,6 +141,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	census := newChore("look for work", t.census)
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
 	t.reports = newChore("report a table in the trash", t.report)
+	t.removals = newChore("put back or forget removed rows", t.stepRemoved)
 	t.indexing = newChore("build and remove indexes", t.stepIndexes)
 	t.texts = newChore("update text indexes", t.indexText)
 	t.verifies = newChore("verify a unique index", t.verifyUnique)
@@ -150,7 +153,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.voids, t.indexing, t.texts) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.voids, t.indexing, t.texts, t.removals) {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	all.Go(func() { t.runOutbox(ctx) })
@@ -177,6 +180,8 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 			t.sweeps.add(ev.Table, 0)
 		case kv.Trashed:
 			t.reports.add(ev.Table, 0)
+		case kv.RemovedDue:
+			t.removals.add(ev.Table, ev.AtMs)
 		case kv.Indexing:
 			t.indexing.add(ev.Table, 0)
 			t.verifies.add(ev.Table, 0)
@@ -220,8 +225,11 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 			if kv.HasUnique(table) {
 				t.verifies.add(id, 0)
 			}
-			if kv.NeedsIndexStep(table) {
+			if slices.ContainsFunc(table.Indexes, kv.Building) || kv.NeedsIndexStep(table) {
 				t.indexing.add(id, 0)
+			}
+			if table.RemovedStepMs != 0 {
+				t.removals.add(id, table.RemovedStepMs)
 			}
 			switch {
 			case table.Dropped && !table.Swept:

@@ -65,6 +65,7 @@ func changedBy(op proto.Message) (w writeSet) {
 		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders, *command.KVIndexStep:
 	case *command.KVTextUpdate:
 	case *command.KVUniqueStep:
+	case *command.KVRemovedStep: // it writes rows only in the trash, where nobody reads them
 	default:
 		w.keys = []shortlease.Key{{}}
 	}

@@ -164,6 +164,12 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 		return nil, dc.Errorf(dc.TooLarge, "lock.put", r.Path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
 			len(r.Value), dc.MaxLockBytes/dc.KiB)
 	}
+	if r.Append {
+		err := s.replacements.AwaitTruncation(ctx, replace.Key{Name: r.Path}, rpc.Principal(r.Header).Node)
+		if err != nil {
+			return nil, err
+		}
+	}
 	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
 	if err != nil {
 		return nil, err

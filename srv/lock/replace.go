@@ -27,6 +27,7 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
+	s.replacements.Truncates(replace.Key{Name: r.Path}, r.Replacement, rpc.Principal(r.Header).Node)
 	key := shortlease.Key{Name: r.Path}
 	s.shortLeases.Await(dc.GroupID(r.Header.GetGroup()), rpc.RequestID(r.Header), key)
 	done()
@@ -67,10 +68,16 @@ func (s *Service) unfinished(h *dcpb.Header, key replace.Key, f *dcpb.LockFileIn
 		s.handovers.Leading(dc.GroupID(h.GetGroup())).Unfinished(f.GetMtimeMs())
 }
 
-// stepAll records the replacements of a batch. A put that would have to wait for a reader is blanked, so that the
-// machine refuses it and its client sends it again alone.
+// stepAll records the replacements of a batch. A put that would have to wait is blanked, so that the machine
+// refuses it and its client sends it again alone.
 func (s *Service) stepAll(r *dcpb.LockBatchRequest) (done func()) {
 	changes := r.Batch.Changes
+	node := rpc.Principal(r.Header).Node
+	for i, c := range changes {
+		if c.Put.GetAppend() && s.replacements.Truncating(replace.Key{Name: c.Put.Path}, node) {
+			changes[i] = &command.LockChange{}
+		}
+	}
 	var steps []func()
 	for i, id := range r.Replacements[:min(len(r.Replacements), len(changes))] {
 		if done, ok := s.replacements.TryStep(replace.Key{Name: changes[i].Put.GetPath()}, id); ok {

@@ -65,7 +65,11 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 		t.wake()
 	}
 	whole := v.wholeGroups()[kind]
-	return &dcpb.MetaGroupsReply{Groups: whole, Coming: len(whole) < want, Nodes: uint32(len(founders))}, nil
+	reply := &dcpb.MetaGroupsReply{Groups: whole, Coming: len(whole) < want, Nodes: uint32(len(founders))}
+	if i := slices.IndexFunc(v.nodes, func(n viewNode) bool { return !n.up && n.member() }); i >= 0 && !unheard {
+		reply.Down = v.nodes[i].name
+	}
+	return reply, nil
 }
 
 // wholeGroups lists by kind those that have all their voters. A new group begins on one node: what it acknowledged then would be on one disk.

@@ -185,7 +185,8 @@ func (n *Node) open() (net.Listener, error) {
 		nodes = n.cfg.WrapNodes(nodes)
 	}
 	n.client = client.New(client.Config{
-		Format012: n.allowsFormat012, Unreachable: n.links.unreachable, NeedPrincipal: true,
+		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
+		Unreachable: n.links.unreachable, NeedPrincipal: true,
 		Node: n.id.Node, Nodes: nodes, Directory: n.directory, Now: n.clock.now, Log: n.log,
 		Fences: n.directory.gate(fencedWrites), LockBatches: n.directory.gate(builtin.LockBatches),
 	})

@@ -43,6 +43,8 @@ type writer struct {
 	busy  int // steps under way
 	limit time.Time
 	timer *time.Timer
+
+	truncation *truncation // announced and not committed; nil if there is none
 }
 
 type reader struct {
@@ -104,6 +106,7 @@ func (t *Tracker) End(key Key, id uint64) {
 		return
 	}
 	v.writers[id].timer.Stop()
+	v.writers[id].endTruncation()
 	if delete(v.writers, id); len(v.writers) > 0 {
 		return
 	}
@@ -234,9 +237,13 @@ func (t *Tracker) stepLocked(key Key, id uint64) (done func()) {
 	}
 	v.steps++
 	w.busy++
+	announced := w.truncation
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
+		if w.truncation == announced {
+			w.endTruncation()
+		}
 		if w.busy--; w.busy == 0 && v.writers[id] == w {
 			w.timer.Reset(min(dc.ReplacePause, time.Until(w.limit)))
 		}

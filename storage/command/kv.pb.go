@@ -147,7 +147,7 @@ func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVMoveStep_Step.Descriptor instead.
 func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28, 0}
+	return file_kv_proto_rawDescGZIP(), []int{30, 0}
 }
 
 type KVRange_State int32
@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{48, 0}
+	return file_kv_proto_rawDescGZIP(), []int{50, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -250,7 +250,9 @@ type KVCommand struct {
 	//	*KVCommand_Resolve
 	//	*KVCommand_Holders
 	//	*KVCommand_EndTrash
+	//	*KVCommand_RemovedStep
 	Op             isKVCommand_Op `protobuf_oneof:"op"`
+	Format013      bool           `protobuf:"varint,131,opt,name=format013,proto3" json:"format013,omitempty"`                                // the limits of indexes that are new in 0.13 apply
 	AnyRanges      bool           `protobuf:"varint,84,opt,name=any_ranges,json=anyRanges,proto3" json:"any_ranges,omitempty"`                // a transaction may span ranges; format 0.12
 	Origins        bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"`                                     // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	ElsewhereBytes uint64         `protobuf:"varint,70,opt,name=elsewhere_bytes,json=elsewhereBytes,proto3" json:"elsewhere_bytes,omitempty"` // what other groups have of the table, if it has a quota
@@ -601,6 +603,22 @@ func (x *KVCommand) GetEndTrash() *EndTrash {
 	return nil
 }
 
+func (x *KVCommand) GetRemovedStep() *KVRemovedStep {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_RemovedStep); ok {
+			return x.RemovedStep
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetFormat013() bool {
+	if x != nil {
+		return x.Format013
+	}
+	return false
+}
+
 func (x *KVCommand) GetAnyRanges() bool {
 	if x != nil {
 		return x.AnyRanges
@@ -773,6 +791,10 @@ type KVCommand_EndTrash struct {
 	EndTrash *EndTrash `protobuf:"bytes,60,opt,name=end_trash,json=endTrash,proto3,oneof"` // format 0.12
 }
 
+type KVCommand_RemovedStep struct {
+	RemovedStep *KVRemovedStep `protobuf:"bytes,130,opt,name=removed_step,json=removedStep,proto3,oneof"` // format 0.13
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -838,6 +860,8 @@ func (*KVCommand_Resolve) isKVCommand_Op() {}
 func (*KVCommand_Holders) isKVCommand_Op() {}
 
 func (*KVCommand_EndTrash) isKVCommand_Op() {}
+
+func (*KVCommand_RemovedStep) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -970,18 +994,22 @@ func (x *KVCaller) GetTable() *KVOwner {
 }
 
 type KVPut struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	How           KVHow                  `protobuf:"varint,3,opt,name=how,proto3,enum=dc.command.v1.KVHow" json:"how,omitempty"`
-	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Offset        uint64                 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
-	Exclusive     bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"` // there must be no row yet
-	MustExist     bool                   `protobuf:"varint,7,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
-	IfCreated     uint64                 `protobuf:"varint,8,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`     // 0: any; else the row must be the one made at this revision
-	Owner         *KVOwner               `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`                               // of a row that is made
-	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // 0: any; else the row's value must be of this revision. Format 0.12.
-	Undo          bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                               // it puts back the value that a failed replacement has replaced, and may exceed the quota
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Table      uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Key        []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	How        KVHow                  `protobuf:"varint,3,opt,name=how,proto3,enum=dc.command.v1.KVHow" json:"how,omitempty"`
+	Data       []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	Offset     uint64                 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
+	Exclusive  bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"` // there must be no row yet
+	MustExist  bool                   `protobuf:"varint,7,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
+	IfCreated  uint64                 `protobuf:"varint,8,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`     // 0: any; else the row must be the one made at this revision
+	Owner      *KVOwner               `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`                               // of a row that is made
+	IfRevision uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // 0: any; else the row's value must be of this revision. Format 0.12.
+	Undo       bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                               // it puts back the value that a failed replacement has replaced, and may exceed the quota
+	// The rest is of format 0.13.
+	Temporary     bool `protobuf:"varint,130,opt,name=temporary,proto3" json:"temporary,omitempty"` // see KVRow
+	Reserve       bool `protobuf:"varint,131,opt,name=reserve,proto3" json:"reserve,omitempty"`     // a row that is left half-written keeps its unique values until a release
+	Release       bool `protobuf:"varint,132,opt,name=release,proto3" json:"release,omitempty"`     // with KV_HOW_TOUCH: ends that reservation
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1093,6 +1121,27 @@ func (x *KVPut) GetUndo() bool {
 	return false
 }
 
+func (x *KVPut) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *KVPut) GetReserve() bool {
+	if x != nil {
+		return x.Reserve
+	}
+	return false
+}
+
+func (x *KVPut) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
 // KVPuts is puts that have nothing to do with each other. Each has a revision of its own, and one that is refused does not stop the rest.
 type KVPuts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1152,6 +1201,7 @@ type KVRemove struct {
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`                                  // an empty directory, not a row
 	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // as in KVPut
+	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"`                       // if not 0, a table with a trash keeps the row as a KVRemoved; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1214,6 +1264,119 @@ func (x *KVRemove) GetIfRevision() uint64 {
 	return 0
 }
 
+func (x *KVRemove) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+// KVRemoved is a row or directory that is put back if its remover also removes the table.
+type KVRemoved struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remover       uint64                 `protobuf:"fixed64,1,opt,name=remover,proto3" json:"remover,omitempty"`
+	AtMs          int64                  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	Row           []byte                 `protobuf:"bytes,3,opt,name=row,proto3" json:"row,omitempty"` // an encoded KVRow
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVRemoved) Reset() {
+	*x = KVRemoved{}
+	mi := &file_kv_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVRemoved) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVRemoved) ProtoMessage() {}
+
+func (x *KVRemoved) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVRemoved.ProtoReflect.Descriptor instead.
+func (*KVRemoved) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KVRemoved) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
+func (x *KVRemoved) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
+func (x *KVRemoved) GetRow() []byte {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+// KVRemovedStep goes through some KVRemoved records. It puts back those of KVTable.restoring, and deletes old ones.
+type KVRemovedStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVRemovedStep) Reset() {
+	*x = KVRemovedStep{}
+	mi := &file_kv_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVRemovedStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVRemovedStep) ProtoMessage() {}
+
+func (x *KVRemovedStep) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVRemovedStep.ProtoReflect.Descriptor instead.
+func (*KVRemovedStep) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KVRemovedStep) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
 type KVMkdir struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -1225,7 +1388,7 @@ type KVMkdir struct {
 
 func (x *KVMkdir) Reset() {
 	*x = KVMkdir{}
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1400,7 @@ func (x *KVMkdir) String() string {
 func (*KVMkdir) ProtoMessage() {}
 
 func (x *KVMkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1413,7 @@ func (x *KVMkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdir.ProtoReflect.Descriptor instead.
 func (*KVMkdir) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{6}
+	return file_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVMkdir) GetTable() uint64 {
@@ -1287,7 +1450,7 @@ type KVRename struct {
 
 func (x *KVRename) Reset() {
 	*x = KVRename{}
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1462,7 @@ func (x *KVRename) String() string {
 func (*KVRename) ProtoMessage() {}
 
 func (x *KVRename) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1475,7 @@ func (x *KVRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRename.ProtoReflect.Descriptor instead.
 func (*KVRename) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{7}
+	return file_kv_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KVRename) GetTable() uint64 {
@@ -1358,7 +1521,7 @@ type KVSetAttr struct {
 
 func (x *KVSetAttr) Reset() {
 	*x = KVSetAttr{}
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1533,7 @@ func (x *KVSetAttr) String() string {
 func (*KVSetAttr) ProtoMessage() {}
 
 func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1546,7 @@ func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttr.ProtoReflect.Descriptor instead.
 func (*KVSetAttr) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{8}
+	return file_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KVSetAttr) GetTable() uint64 {
@@ -1457,7 +1620,7 @@ type KVSetTable struct {
 
 func (x *KVSetTable) Reset() {
 	*x = KVSetTable{}
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1469,7 +1632,7 @@ func (x *KVSetTable) String() string {
 func (*KVSetTable) ProtoMessage() {}
 
 func (x *KVSetTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1482,7 +1645,7 @@ func (x *KVSetTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTable.ProtoReflect.Descriptor instead.
 func (*KVSetTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{9}
+	return file_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVSetTable) GetTable() uint64 {
@@ -1571,7 +1734,7 @@ type KVExpire struct {
 
 func (x *KVExpire) Reset() {
 	*x = KVExpire{}
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +1746,7 @@ func (x *KVExpire) String() string {
 func (*KVExpire) ProtoMessage() {}
 
 func (x *KVExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +1759,7 @@ func (x *KVExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVExpire.ProtoReflect.Descriptor instead.
 func (*KVExpire) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{10}
+	return file_kv_proto_rawDescGZIP(), []int{12}
 }
 
 type KVCondition struct {
@@ -1612,7 +1775,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1787,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1800,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{11}
+	return file_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1692,7 +1855,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1867,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1880,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{12}
+	return file_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1829,7 +1992,7 @@ type KVTxn struct {
 
 func (x *KVTxn) Reset() {
 	*x = KVTxn{}
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +2004,7 @@ func (x *KVTxn) String() string {
 func (*KVTxn) ProtoMessage() {}
 
 func (x *KVTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +2017,7 @@ func (x *KVTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxn.ProtoReflect.Descriptor instead.
 func (*KVTxn) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{13}
+	return file_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVTxn) GetTable() uint64 {
@@ -1919,7 +2082,7 @@ type KVTxns struct {
 
 func (x *KVTxns) Reset() {
 	*x = KVTxns{}
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2094,7 @@ func (x *KVTxns) String() string {
 func (*KVTxns) ProtoMessage() {}
 
 func (x *KVTxns) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2107,7 @@ func (x *KVTxns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxns.ProtoReflect.Descriptor instead.
 func (*KVTxns) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{14}
+	return file_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVTxns) GetTable() uint64 {
@@ -1988,7 +2151,7 @@ type KVRead struct {
 
 func (x *KVRead) Reset() {
 	*x = KVRead{}
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2000,7 +2163,7 @@ func (x *KVRead) String() string {
 func (*KVRead) ProtoMessage() {}
 
 func (x *KVRead) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2013,7 +2176,7 @@ func (x *KVRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRead.ProtoReflect.Descriptor instead.
 func (*KVRead) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{15}
+	return file_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVRead) GetKey() []byte {
@@ -2054,7 +2217,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2066,7 +2229,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2079,7 +2242,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{16}
+	return file_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -2110,7 +2273,7 @@ type KVLoad struct {
 
 func (x *KVLoad) Reset() {
 	*x = KVLoad{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2285,7 @@ func (x *KVLoad) String() string {
 func (*KVLoad) ProtoMessage() {}
 
 func (x *KVLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2298,7 @@ func (x *KVLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoad.ProtoReflect.Descriptor instead.
 func (*KVLoad) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVLoad) GetTable() uint64 {
@@ -2178,13 +2341,14 @@ type KVDrop struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	OnlyIfEmpty   bool                   `protobuf:"varint,2,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"`
+	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"` // with only_if_empty: the rows that it has removed go to the trash too; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVDrop) Reset() {
 	*x = KVDrop{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2360,7 @@ func (x *KVDrop) String() string {
 func (*KVDrop) ProtoMessage() {}
 
 func (x *KVDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2373,7 @@ func (x *KVDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDrop.ProtoReflect.Descriptor instead.
 func (*KVDrop) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVDrop) GetTable() uint64 {
@@ -2226,6 +2390,13 @@ func (x *KVDrop) GetOnlyIfEmpty() bool {
 	return false
 }
 
+func (x *KVDrop) GetRemover() uint64 {
+	if x != nil {
+		return x.Remover
+	}
+	return 0
+}
+
 // KVSweep removes some rows of a dropped table.
 type KVSweep struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2236,7 +2407,7 @@ type KVSweep struct {
 
 func (x *KVSweep) Reset() {
 	*x = KVSweep{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2419,7 @@ func (x *KVSweep) String() string {
 func (*KVSweep) ProtoMessage() {}
 
 func (x *KVSweep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2432,7 @@ func (x *KVSweep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSweep.ProtoReflect.Descriptor instead.
 func (*KVSweep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVSweep) GetTable() uint64 {
@@ -2285,7 +2456,7 @@ type KVSplit struct {
 
 func (x *KVSplit) Reset() {
 	*x = KVSplit{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2468,7 @@ func (x *KVSplit) String() string {
 func (*KVSplit) ProtoMessage() {}
 
 func (x *KVSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2481,7 @@ func (x *KVSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplit.ProtoReflect.Descriptor instead.
 func (*KVSplit) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVSplit) GetTable() uint64 {
@@ -2360,7 +2531,7 @@ type KVMerge struct {
 
 func (x *KVMerge) Reset() {
 	*x = KVMerge{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2543,7 @@ func (x *KVMerge) String() string {
 func (*KVMerge) ProtoMessage() {}
 
 func (x *KVMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2556,7 @@ func (x *KVMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
 func (*KVMerge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVMerge) GetTable() uint64 {
@@ -2419,7 +2590,7 @@ type KVAdvance struct {
 
 func (x *KVAdvance) Reset() {
 	*x = KVAdvance{}
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2602,7 @@ func (x *KVAdvance) String() string {
 func (*KVAdvance) ProtoMessage() {}
 
 func (x *KVAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2615,7 @@ func (x *KVAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAdvance.ProtoReflect.Descriptor instead.
 func (*KVAdvance) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{22}
+	return file_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVAdvance) GetRevision() uint64 {
@@ -2464,7 +2635,7 @@ type KVHolders struct {
 
 func (x *KVHolders) Reset() {
 	*x = KVHolders{}
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2647,7 @@ func (x *KVHolders) String() string {
 func (*KVHolders) ProtoMessage() {}
 
 func (x *KVHolders) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2660,7 @@ func (x *KVHolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVHolders.ProtoReflect.Descriptor instead.
 func (*KVHolders) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{23}
+	return file_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVHolders) GetNodes() []uint64 {
@@ -2510,7 +2681,7 @@ type KVJoin struct {
 
 func (x *KVJoin) Reset() {
 	*x = KVJoin{}
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2693,7 @@ func (x *KVJoin) String() string {
 func (*KVJoin) ProtoMessage() {}
 
 func (x *KVJoin) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2706,7 @@ func (x *KVJoin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
 func (*KVJoin) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24}
+	return file_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVJoin) GetTable() uint64 {
@@ -2569,7 +2740,7 @@ type KVTell struct {
 
 func (x *KVTell) Reset() {
 	*x = KVTell{}
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2752,7 @@ func (x *KVTell) String() string {
 func (*KVTell) ProtoMessage() {}
 
 func (x *KVTell) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2765,7 @@ func (x *KVTell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
 func (*KVTell) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25}
+	return file_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVTell) GetTable() uint64 {
@@ -2664,7 +2835,7 @@ type KVTold struct {
 
 func (x *KVTold) Reset() {
 	*x = KVTold{}
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2847,7 @@ func (x *KVTold) String() string {
 func (*KVTold) ProtoMessage() {}
 
 func (x *KVTold) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2860,7 @@ func (x *KVTold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
 func (*KVTold) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{26}
+	return file_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVTold) GetTable() uint64 {
@@ -2725,7 +2896,7 @@ type KVMove struct {
 
 func (x *KVMove) Reset() {
 	*x = KVMove{}
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2908,7 @@ func (x *KVMove) String() string {
 func (*KVMove) ProtoMessage() {}
 
 func (x *KVMove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2921,7 @@ func (x *KVMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
 func (*KVMove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27}
+	return file_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVMove) GetId() uint64 {
@@ -2837,7 +3008,7 @@ type KVMoveStep struct {
 
 func (x *KVMoveStep) Reset() {
 	*x = KVMoveStep{}
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +3020,7 @@ func (x *KVMoveStep) String() string {
 func (*KVMoveStep) ProtoMessage() {}
 
 func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +3033,7 @@ func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
 func (*KVMoveStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28}
+	return file_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVMoveStep) GetStep() KVMoveStep_Step {
@@ -2913,7 +3084,7 @@ type KVRecord struct {
 
 func (x *KVRecord) Reset() {
 	*x = KVRecord{}
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3096,7 @@ func (x *KVRecord) String() string {
 func (*KVRecord) ProtoMessage() {}
 
 func (x *KVRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3109,7 @@ func (x *KVRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
 func (*KVRecord) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{29}
+	return file_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVRecord) GetKey() []byte {
@@ -2980,7 +3151,7 @@ type KVFence struct {
 
 func (x *KVFence) Reset() {
 	*x = KVFence{}
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +3163,7 @@ func (x *KVFence) String() string {
 func (*KVFence) ProtoMessage() {}
 
 func (x *KVFence) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +3176,7 @@ func (x *KVFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
 func (*KVFence) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30}
+	return file_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVFence) GetLock() []byte {
@@ -3033,7 +3204,7 @@ type KVPurge struct {
 
 func (x *KVPurge) Reset() {
 	*x = KVPurge{}
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3216,7 @@ func (x *KVPurge) String() string {
 func (*KVPurge) ProtoMessage() {}
 
 func (x *KVPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3229,7 @@ func (x *KVPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
 func (*KVPurge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{31}
+	return file_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVPurge) GetTable() uint64 {
@@ -3088,7 +3259,7 @@ type KVLend struct {
 
 func (x *KVLend) Reset() {
 	*x = KVLend{}
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +3271,7 @@ func (x *KVLend) String() string {
 func (*KVLend) ProtoMessage() {}
 
 func (x *KVLend) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +3284,7 @@ func (x *KVLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
 func (*KVLend) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{32}
+	return file_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVLend) GetRename() *KVRename {
@@ -3158,7 +3329,7 @@ type KVLand struct {
 
 func (x *KVLand) Reset() {
 	*x = KVLand{}
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3341,7 @@ func (x *KVLand) String() string {
 func (*KVLand) ProtoMessage() {}
 
 func (x *KVLand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3354,7 @@ func (x *KVLand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
 func (*KVLand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{33}
+	return file_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVLand) GetIntent() *KVLend {
@@ -3234,7 +3405,7 @@ type KVReceipt struct {
 
 func (x *KVReceipt) Reset() {
 	*x = KVReceipt{}
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3246,7 +3417,7 @@ func (x *KVReceipt) String() string {
 func (*KVReceipt) ProtoMessage() {}
 
 func (x *KVReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3259,7 +3430,7 @@ func (x *KVReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
 func (*KVReceipt) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{34}
+	return file_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVReceipt) GetMadeMs() int64 {
@@ -3301,7 +3472,7 @@ type KVSettle struct {
 
 func (x *KVSettle) Reset() {
 	*x = KVSettle{}
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3484,7 @@ func (x *KVSettle) String() string {
 func (*KVSettle) ProtoMessage() {}
 
 func (x *KVSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3497,7 @@ func (x *KVSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
 func (*KVSettle) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35}
+	return file_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVSettle) GetId() uint64 {
@@ -3361,7 +3532,7 @@ type KVPart struct {
 
 func (x *KVPart) Reset() {
 	*x = KVPart{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3373,7 +3544,7 @@ func (x *KVPart) String() string {
 func (*KVPart) ProtoMessage() {}
 
 func (x *KVPart) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3386,7 +3557,7 @@ func (x *KVPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPart.ProtoReflect.Descriptor instead.
 func (*KVPart) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVPart) GetGroup() uint64 {
@@ -3456,7 +3627,7 @@ type KVVote struct {
 
 func (x *KVVote) Reset() {
 	*x = KVVote{}
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3468,7 +3639,7 @@ func (x *KVVote) String() string {
 func (*KVVote) ProtoMessage() {}
 
 func (x *KVVote) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3481,7 +3652,7 @@ func (x *KVVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVVote.ProtoReflect.Descriptor instead.
 func (*KVVote) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{37}
+	return file_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVVote) GetThen() *KVResult {
@@ -3513,7 +3684,7 @@ type KVPrepare struct {
 
 func (x *KVPrepare) Reset() {
 	*x = KVPrepare{}
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3696,7 @@ func (x *KVPrepare) String() string {
 func (*KVPrepare) ProtoMessage() {}
 
 func (x *KVPrepare) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3709,7 @@ func (x *KVPrepare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPrepare.ProtoReflect.Descriptor instead.
 func (*KVPrepare) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{38}
+	return file_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVPrepare) GetId() []byte {
@@ -3597,7 +3768,7 @@ type KVIntent struct {
 
 func (x *KVIntent) Reset() {
 	*x = KVIntent{}
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3609,7 +3780,7 @@ func (x *KVIntent) String() string {
 func (*KVIntent) ProtoMessage() {}
 
 func (x *KVIntent) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3622,7 +3793,7 @@ func (x *KVIntent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVIntent.ProtoReflect.Descriptor instead.
 func (*KVIntent) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{39}
+	return file_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KVIntent) GetId() []byte {
@@ -3670,7 +3841,7 @@ type KVIntents struct {
 
 func (x *KVIntents) Reset() {
 	*x = KVIntents{}
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3853,7 @@ func (x *KVIntents) String() string {
 func (*KVIntents) ProtoMessage() {}
 
 func (x *KVIntents) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3866,7 @@ func (x *KVIntents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVIntents.ProtoReflect.Descriptor instead.
 func (*KVIntents) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{40}
+	return file_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KVIntents) GetIntents() []*KVIntent {
@@ -3721,7 +3892,7 @@ type KVDecide struct {
 
 func (x *KVDecide) Reset() {
 	*x = KVDecide{}
-	mi := &file_kv_proto_msgTypes[41]
+	mi := &file_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3904,7 @@ func (x *KVDecide) String() string {
 func (*KVDecide) ProtoMessage() {}
 
 func (x *KVDecide) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[41]
+	mi := &file_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3917,7 @@ func (x *KVDecide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDecide.ProtoReflect.Descriptor instead.
 func (*KVDecide) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{41}
+	return file_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KVDecide) GetId() []byte {
@@ -3804,7 +3975,7 @@ type KVOutcome struct {
 
 func (x *KVOutcome) Reset() {
 	*x = KVOutcome{}
-	mi := &file_kv_proto_msgTypes[42]
+	mi := &file_kv_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3987,7 @@ func (x *KVOutcome) String() string {
 func (*KVOutcome) ProtoMessage() {}
 
 func (x *KVOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[42]
+	mi := &file_kv_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +4000,7 @@ func (x *KVOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVOutcome.ProtoReflect.Descriptor instead.
 func (*KVOutcome) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{42}
+	return file_kv_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KVOutcome) GetId() []byte {
@@ -3870,7 +4041,7 @@ type KVFinish struct {
 
 func (x *KVFinish) Reset() {
 	*x = KVFinish{}
-	mi := &file_kv_proto_msgTypes[43]
+	mi := &file_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +4053,7 @@ func (x *KVFinish) String() string {
 func (*KVFinish) ProtoMessage() {}
 
 func (x *KVFinish) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[43]
+	mi := &file_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +4066,7 @@ func (x *KVFinish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFinish.ProtoReflect.Descriptor instead.
 func (*KVFinish) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{43}
+	return file_kv_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KVFinish) GetOutcomes() []*KVOutcome {
@@ -3916,7 +4087,7 @@ type KVResolve struct {
 
 func (x *KVResolve) Reset() {
 	*x = KVResolve{}
-	mi := &file_kv_proto_msgTypes[44]
+	mi := &file_kv_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4099,7 @@ func (x *KVResolve) String() string {
 func (*KVResolve) ProtoMessage() {}
 
 func (x *KVResolve) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[44]
+	mi := &file_kv_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4112,7 @@ func (x *KVResolve) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResolve.ProtoReflect.Descriptor instead.
 func (*KVResolve) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{44}
+	return file_kv_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KVResolve) GetIds() [][]byte {
@@ -3982,7 +4153,7 @@ type KVResult struct {
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[45]
+	mi := &file_kv_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4165,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[45]
+	mi := &file_kv_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4178,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{45}
+	return file_kv_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -4136,15 +4307,18 @@ type KVRow struct {
 	Size      uint64                 `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`                             // of the value, where the value is left out
 	ExpiresMs int64                  `protobuf:"varint,10,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // log clock; 0: never
 	// The origin of a directory; since 0.12.0.
-	Made          bool `protobuf:"varint,11,opt,name=made,proto3" json:"made,omitempty"`       // by mkdir, chmod or chown: its owner and mode are meant
-	Emptied       bool `protobuf:"varint,12,opt,name=emptied,proto3" json:"emptied,omitempty"` // nobody made it, and its last row was removed: owner and mode are those of the directory above
+	Made    bool `protobuf:"varint,11,opt,name=made,proto3" json:"made,omitempty"`       // by mkdir, chmod or chown: its owner and mode are meant
+	Emptied bool `protobuf:"varint,12,opt,name=emptied,proto3" json:"emptied,omitempty"` // nobody made it, and its last row was removed: owner and mode are those of the directory above
+	// Format 0.13.
+	Temporary     bool `protobuf:"varint,13,opt,name=temporary,proto3" json:"temporary,omitempty"` // a copy that an editor has made: unique indexes leave it out until it is renamed or written
+	Reserving     bool `protobuf:"varint,14,opt,name=reserving,proto3" json:"reserving,omitempty"` // only in the result of a put: see KVPut.reserve
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[46]
+	mi := &file_kv_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4330,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[46]
+	mi := &file_kv_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4343,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{46}
+	return file_kv_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -4256,6 +4430,20 @@ func (x *KVRow) GetEmptied() bool {
 	return false
 }
 
+func (x *KVRow) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *KVRow) GetReserving() bool {
+	if x != nil {
+		return x.Reserving
+	}
+	return false
+}
+
 // KVTable is what a group keeps of a table beside its rows.
 type KVTable struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -4294,13 +4482,17 @@ type KVTable struct {
 	BytesAtQuota   uint64                 `protobuf:"varint,71,opt,name=bytes_at_quota,json=bytesAtQuota,proto3" json:"bytes_at_quota,omitempty"` // its size here when the quota was last changed
 	UniqueEpoch    uint64                 `protobuf:"varint,110,opt,name=unique_epoch,json=uniqueEpoch,proto3" json:"unique_epoch,omitempty"`     // a KVVerdict holds while this stays the same
 	Kept           []*KVKeptValues        `protobuf:"bytes,111,rep,name=kept,proto3" json:"kept,omitempty"`
+	RemovedStepMs  int64                  `protobuf:"varint,130,opt,name=removed_step_ms,json=removedStepMs,proto3" json:"removed_step_ms,omitempty"` // when the next KVRemovedStep is due; 0: there is no KVRemoved
+	RemovedCursor  []byte                 `protobuf:"bytes,131,opt,name=removed_cursor,json=removedCursor,proto3" json:"removed_cursor,omitempty"`    // the last record that those steps have seen
+	Restoring      uint64                 `protobuf:"fixed64,132,opt,name=restoring,proto3" json:"restoring,omitempty"`                               // in the trash: the remover whose rows are being put back
+	Reverify       bool                   `protobuf:"varint,133,opt,name=reverify,proto3" json:"reverify,omitempty"`                                  // the group has lost writes, so the home must search the unique indexes for duplicates again
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[47]
+	mi := &file_kv_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4504,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[47]
+	mi := &file_kv_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4517,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{47}
+	return file_kv_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -4573,6 +4765,34 @@ func (x *KVTable) GetKept() []*KVKeptValues {
 	return nil
 }
 
+func (x *KVTable) GetRemovedStepMs() int64 {
+	if x != nil {
+		return x.RemovedStepMs
+	}
+	return 0
+}
+
+func (x *KVTable) GetRemovedCursor() []byte {
+	if x != nil {
+		return x.RemovedCursor
+	}
+	return nil
+}
+
+func (x *KVTable) GetRestoring() uint64 {
+	if x != nil {
+		return x.Restoring
+	}
+	return 0
+}
+
+func (x *KVTable) GetReverify() bool {
+	if x != nil {
+		return x.Reverify
+	}
+	return false
+}
+
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
 type KVRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4595,7 +4815,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[48]
+	mi := &file_kv_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +4827,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[48]
+	mi := &file_kv_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +4840,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{48}
+	return file_kv_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -4728,7 +4948,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[49]
+	mi := &file_kv_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4740,7 +4960,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[49]
+	mi := &file_kv_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4753,7 +4973,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{49}
+	return file_kv_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -4795,7 +5015,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xe4\x0e\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xc7\x0f\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -4834,7 +5054,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x06finish\x18R \x01(\v2\x17.dc.command.v1.KVFinishH\x00R\x06finish\x124\n" +
 	"\aresolve\x18S \x01(\v2\x18.dc.command.v1.KVResolveH\x00R\aresolve\x124\n" +
 	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x126\n" +
-	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12\x1d\n" +
+	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12B\n" +
+	"\fremoved_step\x18\x82\x01 \x01(\v2\x1c.dc.command.v1.KVRemovedStepH\x00R\vremovedStep\x12\x1d\n" +
+	"\tformat013\x18\x83\x01 \x01(\bR\tformat013\x12\x1d\n" +
 	"\n" +
 	"any_ranges\x18T \x01(\bR\tanyRanges\x12\x18\n" +
 	"\aorigins\x18\x19 \x01(\bR\aorigins\x12'\n" +
@@ -4850,7 +5072,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12,\n" +
-	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\xc2\x02\n" +
+	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\x97\x03\n" +
 	"\x05KVPut\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12&\n" +
@@ -4865,16 +5087,26 @@ const file_kv_proto_rawDesc = "" +
 	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x1f\n" +
 	"\vif_revision\x18\f \x01(\x04R\n" +
 	"ifRevision\x12\x12\n" +
-	"\x04undo\x18F \x01(\bR\x04undo\"H\n" +
+	"\x04undo\x18F \x01(\bR\x04undo\x12\x1d\n" +
+	"\ttemporary\x18\x82\x01 \x01(\bR\ttemporary\x12\x19\n" +
+	"\areserve\x18\x83\x01 \x01(\bR\areserve\x12\x19\n" +
+	"\arelease\x18\x84\x01 \x01(\bR\arelease\"H\n" +
 	"\x06KVPuts\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
-	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"e\n" +
+	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"\x80\x01\n" +
 	"\bKVRemove\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x1f\n" +
 	"\vif_revision\x18\f \x01(\x04R\n" +
-	"ifRevision\"_\n" +
+	"ifRevision\x12\x19\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover\"L\n" +
+	"\tKVRemoved\x12\x18\n" +
+	"\aremover\x18\x01 \x01(\x06R\aremover\x12\x13\n" +
+	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x10\n" +
+	"\x03row\x18\x03 \x01(\fR\x03row\"%\n" +
+	"\rKVRemovedStep\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\"_\n" +
 	"\aKVMkdir\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12,\n" +
@@ -4972,10 +5204,11 @@ const file_kv_proto_rawDesc = "" +
 	"\x04rows\x18\x02 \x03(\v2\x15.dc.command.v1.KVPairR\x04rows\x12,\n" +
 	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x14\n" +
 	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x12/\n" +
-	"\x06caller\x18\x05 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"B\n" +
+	"\x06caller\x18\x05 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"]\n" +
 	"\x06KVDrop\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\"\x1f\n" +
+	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\x12\x19\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover\"\x1f\n" +
 	"\aKVSweep\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\"o\n" +
 	"\aKVSplit\x12\x14\n" +
@@ -5134,7 +5367,7 @@ const file_kv_proto_rawDesc = "" +
 	"\rrefused_table\x18R \x01(\x04R\frefusedTable\x12+\n" +
 	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
 	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
-	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\x99\x02\n" +
+	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xd5\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -5149,7 +5382,9 @@ const file_kv_proto_rawDesc = "" +
 	"expires_ms\x18\n" +
 	" \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
-	"\aemptied\x18\f \x01(\bR\aemptied\"\x99\b\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\x12\x1c\n" +
+	"\ttemporary\x18\r \x01(\bR\ttemporary\x12\x1c\n" +
+	"\treserving\x18\x0e \x01(\bR\treserving\"\xa6\t\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5192,7 +5427,11 @@ const file_kv_proto_rawDesc = "" +
 	"safeguards\x12$\n" +
 	"\x0ebytes_at_quota\x18G \x01(\x04R\fbytesAtQuota\x12!\n" +
 	"\funique_epoch\x18n \x01(\x04R\vuniqueEpoch\x12/\n" +
-	"\x04kept\x18o \x03(\v2\x1b.dc.command.v1.KVKeptValuesR\x04kept\"\xb6\x03\n" +
+	"\x04kept\x18o \x03(\v2\x1b.dc.command.v1.KVKeptValuesR\x04kept\x12'\n" +
+	"\x0fremoved_step_ms\x18\x82\x01 \x01(\x03R\rremovedStepMs\x12&\n" +
+	"\x0eremoved_cursor\x18\x83\x01 \x01(\fR\rremovedCursor\x12\x1d\n" +
+	"\trestoring\x18\x84\x01 \x01(\x06R\trestoring\x12\x1b\n" +
+	"\breverify\x18\x85\x01 \x01(\bR\breverify\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -5246,7 +5485,7 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),            // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0),  // 1: dc.command.v1.KVMoveStep.Step
@@ -5257,160 +5496,163 @@ var file_kv_proto_goTypes = []any{
 	(*KVPut)(nil),         // 6: dc.command.v1.KVPut
 	(*KVPuts)(nil),        // 7: dc.command.v1.KVPuts
 	(*KVRemove)(nil),      // 8: dc.command.v1.KVRemove
-	(*KVMkdir)(nil),       // 9: dc.command.v1.KVMkdir
-	(*KVRename)(nil),      // 10: dc.command.v1.KVRename
-	(*KVSetAttr)(nil),     // 11: dc.command.v1.KVSetAttr
-	(*KVSetTable)(nil),    // 12: dc.command.v1.KVSetTable
-	(*KVExpire)(nil),      // 13: dc.command.v1.KVExpire
-	(*KVCondition)(nil),   // 14: dc.command.v1.KVCondition
-	(*KVAction)(nil),      // 15: dc.command.v1.KVAction
-	(*KVTxn)(nil),         // 16: dc.command.v1.KVTxn
-	(*KVTxns)(nil),        // 17: dc.command.v1.KVTxns
-	(*KVRead)(nil),        // 18: dc.command.v1.KVRead
-	(*KVPair)(nil),        // 19: dc.command.v1.KVPair
-	(*KVLoad)(nil),        // 20: dc.command.v1.KVLoad
-	(*KVDrop)(nil),        // 21: dc.command.v1.KVDrop
-	(*KVSweep)(nil),       // 22: dc.command.v1.KVSweep
-	(*KVSplit)(nil),       // 23: dc.command.v1.KVSplit
-	(*KVMerge)(nil),       // 24: dc.command.v1.KVMerge
-	(*KVAdvance)(nil),     // 25: dc.command.v1.KVAdvance
-	(*KVHolders)(nil),     // 26: dc.command.v1.KVHolders
-	(*KVJoin)(nil),        // 27: dc.command.v1.KVJoin
-	(*KVTell)(nil),        // 28: dc.command.v1.KVTell
-	(*KVTold)(nil),        // 29: dc.command.v1.KVTold
-	(*KVMove)(nil),        // 30: dc.command.v1.KVMove
-	(*KVMoveStep)(nil),    // 31: dc.command.v1.KVMoveStep
-	(*KVRecord)(nil),      // 32: dc.command.v1.KVRecord
-	(*KVFence)(nil),       // 33: dc.command.v1.KVFence
-	(*KVPurge)(nil),       // 34: dc.command.v1.KVPurge
-	(*KVLend)(nil),        // 35: dc.command.v1.KVLend
-	(*KVLand)(nil),        // 36: dc.command.v1.KVLand
-	(*KVReceipt)(nil),     // 37: dc.command.v1.KVReceipt
-	(*KVSettle)(nil),      // 38: dc.command.v1.KVSettle
-	(*KVPart)(nil),        // 39: dc.command.v1.KVPart
-	(*KVVote)(nil),        // 40: dc.command.v1.KVVote
-	(*KVPrepare)(nil),     // 41: dc.command.v1.KVPrepare
-	(*KVIntent)(nil),      // 42: dc.command.v1.KVIntent
-	(*KVIntents)(nil),     // 43: dc.command.v1.KVIntents
-	(*KVDecide)(nil),      // 44: dc.command.v1.KVDecide
-	(*KVOutcome)(nil),     // 45: dc.command.v1.KVOutcome
-	(*KVFinish)(nil),      // 46: dc.command.v1.KVFinish
-	(*KVResolve)(nil),     // 47: dc.command.v1.KVResolve
-	(*KVResult)(nil),      // 48: dc.command.v1.KVResult
-	(*KVRow)(nil),         // 49: dc.command.v1.KVRow
-	(*KVTable)(nil),       // 50: dc.command.v1.KVTable
-	(*KVRange)(nil),       // 51: dc.command.v1.KVRange
-	(*KVState)(nil),       // 52: dc.command.v1.KVState
-	(*KVUniqueStep)(nil),  // 53: dc.command.v1.KVUniqueStep
-	(*KVIndexStep)(nil),   // 54: dc.command.v1.KVIndexStep
-	(*KVTextUpdate)(nil),  // 55: dc.command.v1.KVTextUpdate
-	(*EndTrash)(nil),      // 56: dc.command.v1.EndTrash
-	(*KVVerdict)(nil),     // 57: dc.command.v1.KVVerdict
-	(*SetSafeguards)(nil), // 58: dc.command.v1.SetSafeguards
-	(*KVIndexSpec)(nil),   // 59: dc.command.v1.KVIndexSpec
-	(*Refusal)(nil),       // 60: dc.command.v1.Refusal
-	(*Safeguards)(nil),    // 61: dc.command.v1.Safeguards
-	(*KVIndex)(nil),       // 62: dc.command.v1.KVIndex
-	(*KVKeptValues)(nil),  // 63: dc.command.v1.KVKeptValues
+	(*KVRemoved)(nil),     // 9: dc.command.v1.KVRemoved
+	(*KVRemovedStep)(nil), // 10: dc.command.v1.KVRemovedStep
+	(*KVMkdir)(nil),       // 11: dc.command.v1.KVMkdir
+	(*KVRename)(nil),      // 12: dc.command.v1.KVRename
+	(*KVSetAttr)(nil),     // 13: dc.command.v1.KVSetAttr
+	(*KVSetTable)(nil),    // 14: dc.command.v1.KVSetTable
+	(*KVExpire)(nil),      // 15: dc.command.v1.KVExpire
+	(*KVCondition)(nil),   // 16: dc.command.v1.KVCondition
+	(*KVAction)(nil),      // 17: dc.command.v1.KVAction
+	(*KVTxn)(nil),         // 18: dc.command.v1.KVTxn
+	(*KVTxns)(nil),        // 19: dc.command.v1.KVTxns
+	(*KVRead)(nil),        // 20: dc.command.v1.KVRead
+	(*KVPair)(nil),        // 21: dc.command.v1.KVPair
+	(*KVLoad)(nil),        // 22: dc.command.v1.KVLoad
+	(*KVDrop)(nil),        // 23: dc.command.v1.KVDrop
+	(*KVSweep)(nil),       // 24: dc.command.v1.KVSweep
+	(*KVSplit)(nil),       // 25: dc.command.v1.KVSplit
+	(*KVMerge)(nil),       // 26: dc.command.v1.KVMerge
+	(*KVAdvance)(nil),     // 27: dc.command.v1.KVAdvance
+	(*KVHolders)(nil),     // 28: dc.command.v1.KVHolders
+	(*KVJoin)(nil),        // 29: dc.command.v1.KVJoin
+	(*KVTell)(nil),        // 30: dc.command.v1.KVTell
+	(*KVTold)(nil),        // 31: dc.command.v1.KVTold
+	(*KVMove)(nil),        // 32: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),    // 33: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),      // 34: dc.command.v1.KVRecord
+	(*KVFence)(nil),       // 35: dc.command.v1.KVFence
+	(*KVPurge)(nil),       // 36: dc.command.v1.KVPurge
+	(*KVLend)(nil),        // 37: dc.command.v1.KVLend
+	(*KVLand)(nil),        // 38: dc.command.v1.KVLand
+	(*KVReceipt)(nil),     // 39: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),      // 40: dc.command.v1.KVSettle
+	(*KVPart)(nil),        // 41: dc.command.v1.KVPart
+	(*KVVote)(nil),        // 42: dc.command.v1.KVVote
+	(*KVPrepare)(nil),     // 43: dc.command.v1.KVPrepare
+	(*KVIntent)(nil),      // 44: dc.command.v1.KVIntent
+	(*KVIntents)(nil),     // 45: dc.command.v1.KVIntents
+	(*KVDecide)(nil),      // 46: dc.command.v1.KVDecide
+	(*KVOutcome)(nil),     // 47: dc.command.v1.KVOutcome
+	(*KVFinish)(nil),      // 48: dc.command.v1.KVFinish
+	(*KVResolve)(nil),     // 49: dc.command.v1.KVResolve
+	(*KVResult)(nil),      // 50: dc.command.v1.KVResult
+	(*KVRow)(nil),         // 51: dc.command.v1.KVRow
+	(*KVTable)(nil),       // 52: dc.command.v1.KVTable
+	(*KVRange)(nil),       // 53: dc.command.v1.KVRange
+	(*KVState)(nil),       // 54: dc.command.v1.KVState
+	(*KVUniqueStep)(nil),  // 55: dc.command.v1.KVUniqueStep
+	(*KVIndexStep)(nil),   // 56: dc.command.v1.KVIndexStep
+	(*KVTextUpdate)(nil),  // 57: dc.command.v1.KVTextUpdate
+	(*EndTrash)(nil),      // 58: dc.command.v1.EndTrash
+	(*KVVerdict)(nil),     // 59: dc.command.v1.KVVerdict
+	(*SetSafeguards)(nil), // 60: dc.command.v1.SetSafeguards
+	(*KVIndexSpec)(nil),   // 61: dc.command.v1.KVIndexSpec
+	(*Refusal)(nil),       // 62: dc.command.v1.Refusal
+	(*Safeguards)(nil),    // 63: dc.command.v1.Safeguards
+	(*KVIndex)(nil),       // 64: dc.command.v1.KVIndex
+	(*KVKeptValues)(nil),  // 65: dc.command.v1.KVKeptValues
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
 	8,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
-	9,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
-	10, // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
-	11, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
-	16, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
-	20, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
-	21, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
-	22, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
-	12, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
-	13, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
-	23, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	24, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	11, // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
+	12, // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
+	13, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
+	18, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
+	22, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
+	23, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
+	24, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
+	14, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
+	15, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
+	25, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
+	26, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
 	7,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
-	25, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
-	27, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
-	28, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
-	29, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
-	31, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
-	34, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
-	35, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
-	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
-	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	53, // 23: dc.command.v1.KVCommand.unique_step:type_name -> dc.command.v1.KVUniqueStep
-	54, // 24: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
-	55, // 25: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
-	17, // 26: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	41, // 27: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
-	44, // 28: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
-	46, // 29: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
-	47, // 30: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
-	26, // 31: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
-	56, // 32: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	57, // 33: dc.command.v1.KVCommand.verdicts:type_name -> dc.command.v1.KVVerdict
-	4,  // 34: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 35: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 36: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 37: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 38: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	58, // 39: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	59, // 40: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
-	14, // 41: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 42: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 43: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 44: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 45: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	60, // 46: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 47: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 48: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 49: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 50: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 51: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 52: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 53: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	61, // 54: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	59, // 55: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
-	51, // 56: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 57: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	30, // 58: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	32, // 59: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	33, // 60: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 61: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	35, // 62: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 63: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	16, // 64: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 65: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	40, // 66: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	48, // 67: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	48, // 68: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	39, // 69: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	45, // 70: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	33, // 71: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	42, // 72: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	39, // 73: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	60, // 74: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	45, // 75: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	49, // 76: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 77: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	49, // 78: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	30, // 79: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	35, // 80: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	37, // 81: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	40, // 82: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	45, // 83: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	48, // 84: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 85: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	60, // 86: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	62, // 87: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	62, // 88: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	61, // 89: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	63, // 90: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
-	2,  // 91: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	92, // [92:92] is the sub-list for method output_type
-	92, // [92:92] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	27, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
+	29, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	30, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	31, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	33, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	36, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	37, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	38, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	40, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	55, // 23: dc.command.v1.KVCommand.unique_step:type_name -> dc.command.v1.KVUniqueStep
+	56, // 24: dc.command.v1.KVCommand.index_step:type_name -> dc.command.v1.KVIndexStep
+	57, // 25: dc.command.v1.KVCommand.text_update:type_name -> dc.command.v1.KVTextUpdate
+	19, // 26: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	43, // 27: dc.command.v1.KVCommand.prepare:type_name -> dc.command.v1.KVPrepare
+	46, // 28: dc.command.v1.KVCommand.decide:type_name -> dc.command.v1.KVDecide
+	48, // 29: dc.command.v1.KVCommand.finish:type_name -> dc.command.v1.KVFinish
+	49, // 30: dc.command.v1.KVCommand.resolve:type_name -> dc.command.v1.KVResolve
+	28, // 31: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	58, // 32: dc.command.v1.KVCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	10, // 33: dc.command.v1.KVCommand.removed_step:type_name -> dc.command.v1.KVRemovedStep
+	59, // 34: dc.command.v1.KVCommand.verdicts:type_name -> dc.command.v1.KVVerdict
+	4,  // 35: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 36: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 37: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 38: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 39: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	60, // 40: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	61, // 41: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	16, // 42: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	17, // 43: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	17, // 44: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 45: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 46: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	62, // 47: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	18, // 48: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 49: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 50: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	21, // 51: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 52: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 53: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	14, // 54: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	63, // 55: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	61, // 56: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	53, // 57: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 58: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	32, // 59: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	34, // 60: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	35, // 61: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	12, // 62: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	37, // 63: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	21, // 64: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	18, // 65: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 66: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 67: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	50, // 68: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	50, // 69: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	41, // 70: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	47, // 71: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	35, // 72: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	44, // 73: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	41, // 74: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	62, // 75: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	47, // 76: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	51, // 77: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	21, // 78: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	51, // 79: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	32, // 80: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	37, // 81: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	39, // 82: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	42, // 83: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	47, // 84: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	50, // 85: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	20, // 86: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	62, // 87: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	64, // 88: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	64, // 89: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	63, // 90: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	65, // 91: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
+	2,  // 92: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -5455,11 +5697,12 @@ func file_kv_proto_init() {
 		(*KVCommand_Resolve)(nil),
 		(*KVCommand_Holders)(nil),
 		(*KVCommand_EndTrash)(nil),
+		(*KVCommand_RemovedStep)(nil),
 	}
-	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[9].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[10].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[11].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[12].OneofWrappers = []any{
+	file_kv_proto_msgTypes[13].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[14].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
@@ -5472,7 +5715,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   50,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -33,8 +33,10 @@ type KVIndexSpec struct {
 	Unique   bool                   `protobuf:"varint,5,opt,name=unique,proto3" json:"unique,omitempty"`
 	Language string                 `protobuf:"bytes,6,opt,name=language,proto3" json:"language,omitempty"` // of a text index's stemmer; empty: none
 	// The end of a unique index's build.
-	Verified      bool `protobuf:"varint,110,opt,name=verified,proto3" json:"verified,omitempty"`
-	Failed        bool `protobuf:"varint,111,opt,name=failed,proto3" json:"failed,omitempty"` // two rows had the same value; it goes on as an index that is not unique
+	Verified bool `protobuf:"varint,110,opt,name=verified,proto3" json:"verified,omitempty"`
+	Failed   bool `protobuf:"varint,111,opt,name=failed,proto3" json:"failed,omitempty"` // two rows had the same value; it goes on as an index that is not unique
+	// It was defined in format 0.13: a text index has the second analyzer, and KVIndex.entry_bytes and overfull count.
+	Format013     bool `protobuf:"varint,130,opt,name=format013,proto3" json:"format013,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -125,6 +127,13 @@ func (x *KVIndexSpec) GetFailed() bool {
 	return false
 }
 
+func (x *KVIndexSpec) GetFormat013() bool {
+	if x != nil {
+		return x.Format013
+	}
+	return false
+}
+
 // KVIndex is one group's state of an index. It covers all rows that the group stores, whether it serves them or not.
 type KVIndex struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -138,6 +147,8 @@ type KVIndex struct {
 	Queue   *KVTextQueue `protobuf:"bytes,115,opt,name=queue,proto3" json:"queue,omitempty"`    // of a text index
 	// Of a text index: absent while everybody could read all rows that it ever had, and then the uid that could.
 	SoleReader    *uint32 `protobuf:"varint,116,opt,name=sole_reader,json=soleReader,proto3,oneof" json:"sole_reader,omitempty"`
+	EntryBytes    int64   `protobuf:"varint,130,opt,name=entry_bytes,json=entryBytes,proto3" json:"entry_bytes,omitempty"` // of a JSON index: the values and keys of its entries
+	Overfull      int64   `protobuf:"varint,131,opt,name=overfull,proto3" json:"overfull,omitempty"`                       // of a unique index: rows with values that it cannot hold
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -217,6 +228,20 @@ func (x *KVIndex) GetQueue() *KVTextQueue {
 func (x *KVIndex) GetSoleReader() uint32 {
 	if x != nil && x.SoleReader != nil {
 		return *x.SoleReader
+	}
+	return 0
+}
+
+func (x *KVIndex) GetEntryBytes() int64 {
+	if x != nil {
+		return x.EntryBytes
+	}
+	return 0
+}
+
+func (x *KVIndex) GetOverfull() int64 {
+	if x != nil {
+		return x.Overfull
 	}
 	return 0
 }
@@ -402,6 +427,7 @@ type KVKeptValues struct {
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Values        [][]byte               `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"` // their digests
 	UntilMs       int64                  `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	PendingMs     int64                  `protobuf:"varint,4,opt,name=pending_ms,json=pendingMs,proto3" json:"pending_ms,omitempty"` // of KVPut.reserve: others wait until then, and are refused later
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -457,12 +483,20 @@ func (x *KVKeptValues) GetUntilMs() int64 {
 	return 0
 }
 
+func (x *KVKeptValues) GetPendingMs() int64 {
+	if x != nil {
+		return x.PendingMs
+	}
+	return 0
+}
+
 // KVUniqueStep advances KVTable.unique_epoch, or with duplicates ends the build of an index at the table's home.
 type KVUniqueStep struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // if not 0, the command is refused unless the group has built that index
 	Duplicates    *bool                  `protobuf:"varint,3,opt,name=duplicates,proto3,oneof" json:"duplicates,omitempty"`
+	Reverify      bool                   `protobuf:"varint,130,opt,name=reverify,proto3" json:"reverify,omitempty"` // alone: clears KVTable.reverify, and at the home starts that search; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -518,11 +552,18 @@ func (x *KVUniqueStep) GetDuplicates() bool {
 	return false
 }
 
+func (x *KVUniqueStep) GetReverify() bool {
+	if x != nil {
+		return x.Reverify
+	}
+	return false
+}
+
 var File_kv_index_proto protoreflect.FileDescriptor
 
 const file_kv_index_proto_rawDesc = "" +
 	"\n" +
-	"\x0ekv_index.proto\x12\rdc.command.v1\x1a\rkv_text.proto\"\xc3\x01\n" +
+	"\x0ekv_index.proto\x12\rdc.command.v1\x1a\rkv_text.proto\"\xe2\x01\n" +
 	"\vKVIndexSpec\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -531,7 +572,8 @@ const file_kv_index_proto_rawDesc = "" +
 	"\x06unique\x18\x05 \x01(\bR\x06unique\x12\x1a\n" +
 	"\blanguage\x18\x06 \x01(\tR\blanguage\x12\x1a\n" +
 	"\bverified\x18n \x01(\bR\bverified\x12\x16\n" +
-	"\x06failed\x18o \x01(\bR\x06failed\"\xfb\x01\n" +
+	"\x06failed\x18o \x01(\bR\x06failed\x12\x1d\n" +
+	"\tformat013\x18\x82\x01 \x01(\bR\tformat013\"\xba\x02\n" +
 	"\aKVIndex\x12.\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1a.dc.command.v1.KVIndexSpecR\x04spec\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x12\n" +
@@ -540,7 +582,10 @@ const file_kv_index_proto_rawDesc = "" +
 	"\askipped\x18\x05 \x01(\x03R\askipped\x120\n" +
 	"\x05queue\x18s \x01(\v2\x1a.dc.command.v1.KVTextQueueR\x05queue\x12$\n" +
 	"\vsole_reader\x18t \x01(\rH\x00R\n" +
-	"soleReader\x88\x01\x01B\x0e\n" +
+	"soleReader\x88\x01\x01\x12 \n" +
+	"\ventry_bytes\x18\x82\x01 \x01(\x03R\n" +
+	"entryBytes\x12\x1b\n" +
+	"\boverfull\x18\x83\x01 \x01(\x03R\boverfullB\x0e\n" +
 	"\f_sole_reader\"#\n" +
 	"\vKVIndexStep\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\"H\n" +
@@ -554,17 +599,20 @@ const file_kv_index_proto_rawDesc = "" +
 	"\x03row\x18\x03 \x01(\fR\x03row\x12\x14\n" +
 	"\x05claim\x18\x04 \x01(\fR\x05claim\x12\x1f\n" +
 	"\vreserved_in\x18\x05 \x01(\x04R\n" +
-	"reservedIn\"S\n" +
+	"reservedIn\"r\n" +
 	"\fKVKeptValues\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06values\x18\x02 \x03(\fR\x06values\x12\x19\n" +
-	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\"n\n" +
+	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\x12\x1d\n" +
+	"\n" +
+	"pending_ms\x18\x04 \x01(\x03R\tpendingMs\"\x8b\x01\n" +
 	"\fKVUniqueStep\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12#\n" +
 	"\n" +
 	"duplicates\x18\x03 \x01(\bH\x00R\n" +
-	"duplicates\x88\x01\x01B\r\n" +
+	"duplicates\x88\x01\x01\x12\x1b\n" +
+	"\breverify\x18\x82\x01 \x01(\bR\breverifyB\r\n" +
 	"\v_duplicatesB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (

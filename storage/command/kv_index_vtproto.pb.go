@@ -48,6 +48,18 @@ func (m *KVIndexSpec) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Format013 {
+		i--
+		if m.Format013 {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0x90
+	}
 	if m.Failed {
 		i--
 		if m.Failed {
@@ -150,6 +162,20 @@ func (m *KVIndex) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Overfull != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Overfull))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0x98
+	}
+	if m.EntryBytes != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.EntryBytes))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0x90
 	}
 	if m.SoleReader != nil {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.SoleReader))
@@ -387,6 +413,11 @@ func (m *KVKeptValues) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.PendingMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.PendingMs))
+		i--
+		dAtA[i] = 0x20
+	}
 	if m.UntilMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.UntilMs))
 		i--
@@ -440,6 +471,18 @@ func (m *KVUniqueStep) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Reverify {
+		i--
+		if m.Reverify {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0x90
 	}
 	if m.Duplicates != nil {
 		i--
@@ -497,6 +540,9 @@ func (m *KVIndexSpec) SizeVT() (n int) {
 	if m.Failed {
 		n += 3
 	}
+	if m.Format013 {
+		n += 3
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -531,6 +577,12 @@ func (m *KVIndex) SizeVT() (n int) {
 	}
 	if m.SoleReader != nil {
 		n += 2 + protohelpers.SizeOfVarint(uint64(*m.SoleReader))
+	}
+	if m.EntryBytes != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.EntryBytes))
+	}
+	if m.Overfull != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Overfull))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -612,6 +664,9 @@ func (m *KVKeptValues) SizeVT() (n int) {
 	if m.UntilMs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.UntilMs))
 	}
+	if m.PendingMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.PendingMs))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -630,6 +685,9 @@ func (m *KVUniqueStep) SizeVT() (n int) {
 	}
 	if m.Duplicates != nil {
 		n += 2
+	}
+	if m.Reverify {
+		n += 3
 	}
 	n += len(m.unknownFields)
 	return n
@@ -859,6 +917,26 @@ func (m *KVIndexSpec) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Failed = bool(v != 0)
+		case 130:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Format013", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Format013 = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -1108,6 +1186,44 @@ func (m *KVIndex) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.SoleReader = &v
+		case 130:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field EntryBytes", wireType)
+			}
+			m.EntryBytes = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.EntryBytes |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 131:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Overfull", wireType)
+			}
+			m.Overfull = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Overfull |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -1596,6 +1712,25 @@ func (m *KVKeptValues) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field PendingMs", wireType)
+			}
+			m.PendingMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.PendingMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -1706,6 +1841,26 @@ func (m *KVUniqueStep) UnmarshalVT(dAtA []byte) error {
 			}
 			b := bool(v != 0)
 			m.Duplicates = &b
+		case 130:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Reverify", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Reverify = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

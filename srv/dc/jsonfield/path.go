@@ -88,6 +88,19 @@ func (p Path) Values(doc []byte) (values []Value) {
 	return values
 }
 
+// Overfull tells whether Values leaves out a scalar of the field, because there are too many or a number is too long.
+func (p Path) Overfull(doc []byte) (over bool) {
+	distinct := map[Value]bool{}
+	p.find(document(doc), func(raw []byte) {
+		if !over && raw[0] != '{' && raw[0] != '[' {
+			v, ok := encode(raw)
+			distinct[v] = true
+			over = !ok || len(distinct) > dc.MaxKVIndexValues
+		}
+	})
+	return over
+}
+
 // Strings returns the strings in and below the field in full, in the order of the document. Names are left out.
 func (p Path) Strings(doc []byte) (all []string) {
 	p.find(document(doc), func(raw []byte) {

@@ -46,6 +46,7 @@ type World struct {
 	Trash metatest.Trash
 
 	queued atomic.Pointer[func()]
+	edit   func(storage.Tx)
 	local  *rpc.Local
 	tables atomic.Uint64
 	late   sync.WaitGroup
@@ -59,6 +60,8 @@ func New(groups int) *World {
 	kind.Register(w.local)
 	dcpb.RegisterMetaServer(w.local, w)
 	dcpb.RegisterDroppedServer(w.local, &w.Trash)
+	machine := kind.Machine
+	kind.Machine = func() storage.Machine { return editable{machine(), w} }
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, shaky{r, w}) }
 	for i := range groups {

@@ -35,6 +35,7 @@ func (b *set) kvTree() tree.Tree {
 			Format012: env.Format012, Expiry: env.Gate(rowsExpire), Ranges: env.Gate(kvRanges),
 			History: env.Gate(kvHistory), Spread: env.Gate(kvSpread), Packs: env.Gate(kvPacks),
 			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.tables.Reach, Leases: true,
+			Format013: env.Format013,
 		})
 		return tree.Parts{
 			Dirs:  map[string]synth.Dir{"kv": kvfs.NewWithLocks(b.tables, b.locks)},

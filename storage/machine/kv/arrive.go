@@ -104,6 +104,8 @@ func (s *stage) file(g *Range, rec *command.KVRecord, first bool) {
 		}
 	case rowVersion:
 		s.Record.Versions = max(s.Record.Versions, 1) // so that they go with their rows
+	case rowRemoved:
+		s.scheduleRemoved()
 	}
 	if rec.Gone {
 		s.tx.Delete(rec.Key)

@@ -32,6 +32,9 @@ func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 		}
 	}
 	if s.Record.Safeguards.UsesTrash() {
+		if err := s.beginRestoring(c); err != nil {
+			return nil, err
+		}
 		return storeTrashState(a.tx, c.Table, s.Record, s.Record.Safeguards.Trashed(a.tx.Clock())), nil
 	}
 	return bury(a.tx, c.Table, loadTable(a.tx, c.Table)), nil
@@ -52,7 +55,8 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
 	}
 	var spans []storage.Span
-	for _, kind := range append([]byte{rowRow, rowUndo, rowMark, rowVersion, rowLent, rowPack}, indexKinds...) {
+	kinds := []byte{rowRow, rowUndo, rowMark, rowVersion, rowRemoved, rowLent, rowPack}
+	for _, kind := range append(kinds, indexKinds...) {
 		spans = append(spans, keysUnder(retag(kind, tablePrefix(c.Table))))
 	}
 	var keys [][]byte
@@ -70,7 +74,7 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		}
 		keys = append(keys, boundsKey(c.Table), extentKey(tablePrefix(c.Table)))
 		t.Rows, t.Bytes, t.Ranges, t.Cursor, t.Swept = 0, 0, 0, nil, true
-		t.Indexes, t.DroppedIndexes = nil, nil
+		t.Indexes, t.DroppedIndexes, t.RemovedStepMs = nil, nil, 0
 	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
 		t.Cursor = keys[len(keys)-1]
 	}

@@ -167,9 +167,9 @@ func covers(ix *command.KVIndex, stored []byte) bool {
 	return bytes.Compare(stored, ix.Last) > 0 || bytes.Compare(stored, ix.Cursor) <= 0
 }
 
-// NeedsIndexStep tells whether a KVIndexStep would have something to do.
+// NeedsIndexStep tells whether a KVIndexStep would have something to do. A build stops at the table's quota.
 func NeedsIndexStep(t *command.KVTable) bool {
-	return len(t.DroppedIndexes) > 0 || slices.ContainsFunc(t.Indexes, Building)
+	return len(t.DroppedIndexes) > 0 || slices.ContainsFunc(t.Indexes, Building) && !IndexesOverQuota(t)
 }
 
 func (s *stage) indexStep() error {
@@ -240,7 +240,8 @@ func (s *stage) updateIndexes(stored []byte, old, now *command.KVRow) {
 	if now.GetDir() {
 		now = nil
 	}
-	if (old == nil) == (now == nil) && bytes.Equal(old.GetValue(), now.GetValue()) {
+	if (old == nil) == (now == nil) && bytes.Equal(old.GetValue(), now.GetValue()) &&
+		old.GetTemporary() == now.GetTemporary() {
 		return
 	}
 	for _, ix := range s.Record.Indexes {

@@ -34,14 +34,27 @@ func takeEntry(k []byte) (_ jsonfield.Value, stored []byte) {
 
 // indexValues returns the values that a row has in a JSON index, in order. The row may be nil.
 func (t *Table) indexValues(ix *command.KVIndex, row *command.KVRow) []jsonfield.Value {
-	if len(row.GetValue()) == 0 {
+	if leftOut(ix, row) {
 		return nil
 	}
+	return fieldOf(ix).Values(row.Value)
+}
+
+func leftOut(ix *command.KVIndex, row *command.KVRow) bool {
+	return len(row.GetValue()) == 0 || row.Temporary && ix.Spec.Unique
+}
+
+func fieldOf(ix *command.KVIndex) jsonfield.Path {
 	path, err := jsonfield.ParsePath(ix.Spec.Field)
 	if err != nil {
 		panic("kv: the field of an index does not parse: " + err.Error())
 	}
-	return path.Values(row.Value)
+	return path
+}
+
+// overfull tells whether a row has values that a unique index cannot hold.
+func overfull(ix *command.KVIndex, row *command.KVRow) bool {
+	return ix.Spec.Unique && !leftOut(ix, row) && fieldOf(ix).Overfull(row.Value)
 }
 
 // updateEntries writes only the entries that differ between the old row and the new one.
@@ -52,6 +65,15 @@ func (s *stage) updateEntries(ix *command.KVIndex, stored []byte, old, now *comm
 	}
 	if now != nil && len(after) == 0 {
 		ix.Skipped++
+	}
+	if ix.Spec.Format013 {
+		ix.EntryBytes += quotaBytes(stored, after) - quotaBytes(stored, before)
+		if overfull(ix, old) {
+			ix.Overfull--
+		}
+		if overfull(ix, now) {
+			ix.Overfull++
+		}
 	}
 	for _, v := range before {
 		if _, stays := slices.BinarySearch(after, v); !stays {
@@ -90,18 +112,61 @@ func (s *stage) estimateEntries(key []byte, row *command.KVRow) {
 
 // checkEntries counts exactly only if the estimate is over the limit.
 func (s *stage) checkEntries(op string) error {
-	if s.entryBytes <= dc.MaxKVIndexWriteBytes {
+	mayBeTooMany := s.format013 && s.entryBytes > dc.MaxKVChangeEntries*entryOverheadBytes
+	if s.entryBytes <= dc.MaxKVIndexWriteBytes && !mayBeTooMany {
 		return nil
 	}
-	n := 0
+	n, entries := 0, 0
 	for _, r := range s.rows.all {
 		key := pathOf(r.stored)
-		n += s.arrayBytes(key, r.old, s.Record.Indexes...) + s.arrayBytes(key, r.row, s.Record.Indexes...)
-		if n > dc.MaxKVIndexWriteBytes {
+		size := s.arrayBytes(key, r.old, s.Record.Indexes...) + s.arrayBytes(key, r.row, s.Record.Indexes...)
+		if n += size; n > dc.MaxKVIndexWriteBytes {
 			return tooMuchToIndex(op, "the index entries for the arrays in these rows")
+		}
+		if entries += size / (len(key) + entryOverheadBytes); s.format013 && entries > dc.MaxKVChangeEntries {
+			return dc.Errorf(dc.TooLarge, op, "", "the arrays in these rows have more than %d index entries "+
+				"(MaxKVChangeEntries); change fewer rows at once", dc.MaxKVChangeEntries)
 		}
 	}
 	return nil
+}
+
+// entriesOf returns how many entries a row costs the JSON indexes. One that an index skips must be parsed all the same.
+func (t *Table) entriesOf(row *command.KVRow) (n int) {
+	for _, ix := range t.Record.Indexes {
+		if !ix.Spec.Text && row != nil {
+			n += 1 + t.arrayBytes(nil, row, ix)/entryOverheadBytes
+		}
+	}
+	return n
+}
+
+// CheckLoadEntries refuses a load of several rows that would keep the group busy for long. The mount then divides it.
+func (t *Table) CheckLoadEntries(r Rows, c *command.KVLoad) error {
+	if len(t.Record.Indexes) == 0 {
+		return nil
+	}
+	rows, _ := pairsOf("", c) // the machine refuses a bad load
+	n := 0
+	for _, p := range rows {
+		if n += t.entriesOf(&command.KVRow{Value: p.Value}); len(p.Key) <= dc.MaxKeyBytes {
+			n += t.entriesOf(storedRow(r, t.id, p.Key))
+		}
+		if n > dc.MaxKVLoadEntries && len(rows) > 1 {
+			return dc.Errorf(dc.TooLarge, "kv.load", "",
+				"these rows have more than %d index entries (MaxKVLoadEntries); load fewer at once", dc.MaxKVLoadEntries)
+		}
+	}
+	return nil
+}
+
+// IndexingBytes returns what a record counts for in a page of a move beside its size, since the target must index it.
+func IndexingBytes(table *command.KVTable, rec *command.KVRecord) int {
+	if len(table.Indexes) == 0 || rec.Key[0] != rowRow || rec.Gone {
+		return 0
+	}
+	const bytesPerEntry = 8
+	return (&Table{Record: table}).entriesOf(decodeRow(rec.Value)) * bytesPerEntry
 }
 
 // checkReplaced bounds the old values that a command keeps in memory and parses. It follows each staged change.

@@ -23,6 +23,7 @@ import (
 //	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
 //	c<table><revision><segment>...     the mark of that change: its time and kind
 //	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions; under revision 0 the list of those kept
+//	w<table><segment>...   KVRemoved
 //	y<table><index><value><segment>... an entry of a JSON index (empty)
 //	d<table><index><position>          KVTextKeys, in the queue of a text index
 //	f<table><index>...                 a record of a text index, as storage/text writes it
@@ -49,6 +50,7 @@ const (
 	rowTextQueue = 'd'
 	rowText      = 'f'
 	rowVersion   = 'v'
+	rowRemoved   = 'w'
 	rowEntry     = 'y'
 	rowClaim     = 'u'
 	rowConcluded = 'm'

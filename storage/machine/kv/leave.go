@@ -146,9 +146,10 @@ func (s *stage) release(m *command.KVMove, g *Range, counted *command.KVRange) {
 
 func partOf(m *command.KVMove) Part { return Part{m.Table, m.Hashed, []Span{{m.Start, m.End}}} }
 
-// records gives where the records of a part of one span are: rows, and the two kinds of their earlier values. Marks go with undo records.
+// records gives where the records of a part of one span are: rows, and the three kinds of their earlier values.
+// Marks go with undo records.
 func (p Part) records() []storage.Span {
-	return []storage.Span{p.stored(rowRow)[0], p.stored(rowUndo)[0], p.stored(rowVersion)[0]}
+	return []storage.Span{p.stored(rowRow)[0], p.stored(rowUndo)[0], p.stored(rowVersion)[0], p.stored(rowRemoved)[0]}
 }
 
 // Covers tells whether a key of a Touched event is of a moving range.
@@ -156,10 +157,11 @@ func Covers(m *command.KVMove, stored []byte) bool { return partOf(m).holds(stor
 
 // Records gives records of a moving range after a stored key, up to about limitBytes, and the key to go on after; nil at the end.
 func Records(r storage.Reader, m *command.KVMove, after []byte, limitBytes int) (records []*command.KVRecord, next []byte) {
-	p := partOf(m)
+	p, table := partOf(m), loadTable(r, m.Table)
 	for k, v := range walk(Unpacked(r), p.records(), after) {
 		if limitBytes -= len(k); !p.hashed || p.holds(k) {
-			records, limitBytes = append(records, record(r, bytes.Clone(k), bytes.Clone(v))), limitBytes-len(v)
+			rec := record(r, bytes.Clone(k), bytes.Clone(v))
+			records, limitBytes = append(records, rec), limitBytes-len(v)-IndexingBytes(table, rec)
 		}
 		if limitBytes <= 0 {
 			return records, bytes.Clone(k)

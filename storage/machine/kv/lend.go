@@ -176,7 +176,11 @@ func (s *stage) land(c *command.KVLand) (*command.KVResult, error) {
 		return nil, err
 	}
 	for _, p := range c.Rows {
-		if err := s.setMoved(append(bytes.Clone(rename.To), p.Key...), decodeRow(p.Value)); err != nil {
+		row := decodeRow(p.Value)
+		if !c.Dir {
+			row = permanent(row)
+		}
+		if err := s.setMoved(append(bytes.Clone(rename.To), p.Key...), row); err != nil {
 			return nil, err
 		}
 	}

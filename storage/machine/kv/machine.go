@@ -50,6 +50,7 @@ type applier struct {
 	elsewhereBytes uint64 // see command.KVCommand
 	seesTrash      bool   // the command also applies to a table in the trash
 	anyRanges      bool   // see command.KVCommand
+	format013      bool   // see command.KVCommand
 	revision       uint64 // if not 0, that of all changes; whoever sets it stores the group's revision afterwards
 
 	unique *uniqueChecks // nil: unique indexes are not checked
@@ -60,7 +61,7 @@ func newApplier(tx storage.Tx, c *command.KVCommand) applier {
 	return applier{
 		tx: &unpackingTx{tx, unpacked{stored: tx}}, version: c.Version, origins: c.Origins,
 		elsewhereBytes: c.ElsewhereBytes, seesTrash: seesTrash(c), anyRanges: c.AnyRanges,
-		unique: &uniqueChecks{command: c},
+		format013: c.Format013, unique: &uniqueChecks{command: c},
 	}
 }
 
@@ -121,6 +122,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.settle(op.Settle)
 	case *command.KVCommand_Holders:
 		return setHolders(a.tx, op.Holders), nil
+	case *command.KVCommand_RemovedStep:
+		return a.amending("kv.remove", op.RemovedStep.Table, (*stage).stepRemoved)
 	}
 	return a.apply012(c)
 }
@@ -206,20 +209,30 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 	case c.IfRevision != 0 && old.GetRevision() != c.IfRevision:
 		return nil, changedSince(op, c.Key, c.IfRevision)
 	case c.How == command.KVHow_KV_HOW_TOUCH && old != nil:
+		if c.Release {
+			s.endReservation(c.Key)
+		}
 		return without(old), nil
 	}
 	value, err := newValue(c, old.GetValue())
 	if err == nil && !(c.Undo && s.mayUndo()) {
 		err = s.checkQuota(op, c.Key, growth(c.Key, value, old))
 	}
-	if err == nil {
+	if err == nil && !c.Undo {
+		err = s.checkIndexQuotaPut(op, c.Key, value, old)
+	}
+	if err == nil && !c.Temporary {
 		err = s.checkUniquePut(op, c.Key, value, old)
 	}
 	if err != nil {
 		return nil, err
 	}
-	s.keepValues(c.Key, value, old)
-	return without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)), nil
+	reserving := s.keepValues(c, value, old)
+	row := s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)
+	row.Temporary = c.Temporary
+	result := without(row)
+	result.Reserving = reserving
+	return result, nil
 }
 
 func changedSince(op string, key []byte, revision uint64) error {
@@ -296,6 +309,7 @@ func (s *stage) remove(c *command.KVRemove) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.NotEmpty, op, shorten(c.Key), "there are columns below it")
 	}
 	s.nextRevision()
+	s.keepRemoved(c, old)
 	s.set(c.Key, nil)
 	s.keepParent(c.Key)
 	return &command.KVResult{}, nil

@@ -257,6 +257,9 @@ func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (incomplete bool)
 			s.Record.Members = append(s.Record.Members, uint64(member))
 		}
 	}
+	if HasUnique(s.Record) { // a row may have a value again that one in another group has taken since
+		s.Record.Reverify, s.amended = true, true
+	}
 	spans, epoch := awards(t.claims, self)
 	s.takeBack(spans)
 	for _, span := range spans {

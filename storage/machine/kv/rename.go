@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/storage/command"
 )
@@ -26,12 +28,21 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 	}
 	if !bytes.Equal(c.From, c.To) {
 		s.set(c.From, nil)
-		if err := s.setMoved(c.To, from); err != nil {
+		if err := s.setMoved(c.To, permanent(from)); err != nil {
 			return nil, err
 		}
 		s.keepParent(c.From)
 	}
 	return &command.KVResult{Row: without(from)}, s.checkRows(op, before)
+}
+
+// permanent returns a row as it is after a rename of its own, when unique indexes no longer leave it out.
+func permanent(r *command.KVRow) *command.KVRow {
+	if r.Temporary {
+		r = proto.CloneOf(r)
+		r.Temporary = false
+	}
+	return r
 }
 
 // freeForRow makes sure that a row can get the new name.

@@ -53,7 +53,8 @@ func (s *stage) mayUndo() bool {
 // as usual, or a restore would lack a range or keep a row blocked.
 func seesTrash(c *command.KVCommand) bool {
 	switch c.Op.(type) {
-	case *command.KVCommand_Tell, *command.KVCommand_Settle, *command.KVCommand_Expire, *command.KVCommand_Purge:
+	case *command.KVCommand_Tell, *command.KVCommand_Settle, *command.KVCommand_Expire, *command.KVCommand_Purge,
+		*command.KVCommand_RemovedStep:
 		return true
 	case *command.KVCommand_UniqueStep:
 		return c.GetUniqueStep().Index == 0
@@ -67,6 +68,11 @@ func seesTrash(c *command.KVCommand) bool {
 func setSafeguards(tx storage.Tx, id uint64, t *command.KVTable, next *command.Safeguards) {
 	if next.GetQuotaBytes() != t.Safeguards.GetQuotaBytes() {
 		t.BytesAtQuota = t.Bytes
+		resumeIndexing(tx, id, t)
+	}
+	if t.RemovedStepMs != 0 && !next.UsesTrash() {
+		t.RemovedStepMs = tx.Clock()
+		tx.Emit(RemovedDue{id, t.RemovedStepMs})
 	}
 	switch was := t.Safeguards.InTrash(); {
 	case next.InTrash() && !was:
@@ -97,6 +103,9 @@ func endTrash(tx storage.Tx, c *command.EndTrash) (*command.KVResult, error) {
 	next, err := t.Safeguards.Ended(c)
 	if err != nil {
 		return nil, err
+	}
+	if c.Restore && t.Restoring != 0 {
+		return nil, dc.Errorf(dc.Busy, "kv.restore", "", "the table's removed rows are still being put back")
 	}
 	if c.Restore {
 		return storeTrashState(tx, c.Id, t, next), nil

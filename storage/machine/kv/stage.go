@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/jsonfield"
 	"missingos/storage"
 	"missingos/storage/command"
 )
@@ -196,6 +197,9 @@ func (s *stage) flushRows() {
 	for _, staged := range s.rows.all {
 		stored, r := staged.stored, staged.row
 		s.updateIndexes(stored, staged.old, r)
+		if len(s.Record.Kept) > 0 && !jsonfield.Unfinished(r.GetValue()) {
+			s.endReservation(pathOf(stored))
+		}
 		if s.Record.Versions > 0 {
 			s.keepVersion(stored, r)
 		}

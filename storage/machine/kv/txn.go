@@ -121,6 +121,9 @@ func (s *stage) act(a *command.KVAction, owner *command.KVOwner, alone bool, res
 		if err := s.checkQuota(op, a.Key, growth(a.Key, value, old)); err != nil {
 			return err
 		}
+		if err := s.checkIndexQuotaPut(op, a.Key, value, old); err != nil {
+			return err
+		}
 		if err := s.checkUniquePut(op, a.Key, value, old); err != nil {
 			return err
 		}

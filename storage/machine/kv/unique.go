@@ -62,6 +62,9 @@ func (s *stage) checkRows(op string, beforeBytes uint64) error {
 	if err := s.checkStaged(op, beforeBytes); err != nil {
 		return err
 	}
+	if err := s.checkIndexQuota(op, s.rows.all); err != nil {
+		return err
+	}
 	return s.checkUnique(op, &s.rows)
 }
 
@@ -87,6 +90,9 @@ func (s *stage) checkUnique(op string, rows *stagedRows) error {
 	var gainers [][]byte        // the stored key for each of check.Values
 	gained := map[string]bool{} // has all values of the rows
 	for _, r := range rows.all {
+		if err := s.checkOverfull(op, r); err != nil {
+			return err
+		}
 		before := s.uniqueValues(r.old)
 		for _, value := range s.uniqueValues(r.row) {
 			// A value that stays counts as new if another part of the transaction relies on its being given up.
@@ -114,6 +120,18 @@ func (s *stage) checkUnique(op string, rows *stagedRows) error {
 	}
 	if s.unique.dry || s.unique.command.GetPrepare() != nil {
 		s.unique.passed = append(s.unique.passed, check)
+	}
+	return nil
+}
+
+// checkOverfull refuses a row that would escape a unique index.
+func (s *stage) checkOverfull(op string, r stagedRow) error {
+	for _, ix := range s.Record.Indexes {
+		if s.format013 && enforced(ix) && overfull(ix, r.row) {
+			return dc.Errorf(dc.TooLarge, op, shorten(pathOf(r.stored)), "index %s is unique, and cannot check more "+
+				"than %d values of a row (MaxKVIndexValues) or a number of more than %d digits",
+				ix.Spec.Name, dc.MaxKVIndexValues, dc.KVIndexStringBytes)
+		}
 	}
 	return nil
 }
@@ -215,6 +233,10 @@ func (s *stage) voidVerdicts() {
 func Unverified(ix *command.KVIndex) bool { return enforced(ix) && !ix.Spec.Verified }
 
 func (s *stage) uniqueStep(c *command.KVUniqueStep) error {
+	if c.Reverify {
+		s.reverify()
+		return nil
+	}
 	if c.Index == 0 {
 		s.voidVerdicts()
 		return nil
@@ -222,6 +244,8 @@ func (s *stage) uniqueStep(c *command.KVUniqueStep) error {
 	switch ix := s.indexByID(c.Index); {
 	case ix == nil || Building(ix):
 		return dc.Errorf(dc.Busy, "kv.index", "", "the index is not built in all groups")
+	case c.Duplicates == nil && ix.Overfull > 0:
+		return dc.Errorf(dc.TooLarge, "kv.index", "", "a row has values that the index cannot hold")
 	case c.Duplicates == nil:
 		s.voidVerdicts()
 	case Unverified(ix):
@@ -229,4 +253,15 @@ func (s *stage) uniqueStep(c *command.KVUniqueStep) error {
 		newEdition(s.tx, s.id, s.Record)
 	}
 	return nil
+}
+
+func (s *stage) reverify() {
+	if s.Record.Reverify, s.amended = false, true; s.Record.Home != 0 {
+		return
+	}
+	for _, ix := range s.Record.Indexes {
+		ix.Spec.Verified = false
+	}
+	newEdition(s.tx, s.id, s.Record)
+	resumeIndexing(s.tx, s.id, s.Record)
 }

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
 	"missingos/storage/command"
 )
@@ -56,7 +57,8 @@ func (t *Table) holders(value []byte, clockMs int64) iter.Seq[holder] {
 		}
 		for _, k := range t.Record.Kept {
 			has := slices.ContainsFunc(k.Values, func(v []byte) bool { return bytes.Equal(v, digest) })
-			if has && k.UntilMs > clockMs && !yield(holder{rowKey(t.id, k.Key), nil, true}) {
+			pending := k.PendingMs == 0 || k.PendingMs > clockMs
+			if has && k.UntilMs > clockMs && !yield(holder{rowKey(t.id, k.Key), nil, pending}) {
 				return
 			}
 		}
@@ -193,14 +195,17 @@ func (a applier) releaseClaims(txn []byte) {
 }
 
 // keepValues follows a put. Between the writes of a replacement a row is not JSON. If another row took its values then,
-// the replacement could be neither completed nor undone.
-func (s *stage) keepValues(key, value []byte, old *command.KVRow) {
-	t := s.Record
+// the replacement could be neither completed nor undone. It reports whether the writer must end a reservation.
+func (s *stage) keepValues(c *command.KVPut, value []byte, old *command.KVRow) (reserving bool) {
+	t, key := s.Record, c.Key
 	if !HasUnique(t) {
 		t.Kept = nil
-		return
+		return false
 	}
 	own, others := &command.KVKeptValues{Key: key, UntilMs: s.tx.Clock() + keptMs}, 0
+	if c.Reserve {
+		own.PendingMs, own.UntilMs = own.UntilMs, s.tx.Clock()+dc.KVReserveTime.Milliseconds()
+	}
 	t.Kept = slices.DeleteFunc(t.Kept, func(k *command.KVKeptValues) bool {
 		switch {
 		case k.UntilMs <= s.tx.Clock():
@@ -213,14 +218,25 @@ func (s *stage) keepValues(key, value []byte, old *command.KVRow) {
 		return true
 	})
 	if old == nil || !jsonfield.Unfinished(value) {
-		return
+		return false
 	}
 	for _, v := range s.uniqueValues(old) {
 		own.Values = append(own.Values, digestOf(v))
 	}
-	if len(own.Values) > 0 && others+keptBytes(own) <= maxKeptBytes {
-		t.Kept = append(t.Kept, own)
+	if len(own.Values) == 0 || others+keptBytes(own) > maxKeptBytes {
+		return false
 	}
+	t.Kept = append(t.Kept, own)
+	return c.Reserve
+}
+
+// endReservation frees the values that a put with Reserve has kept for a row.
+func (s *stage) endReservation(key []byte) {
+	s.Record.Kept = slices.DeleteFunc(s.Record.Kept, func(k *command.KVKeptValues) bool {
+		ends := k.PendingMs != 0 && bytes.Equal(k.Key, key)
+		s.amended = s.amended || ends
+		return ends
+	})
 }
 
 func keptBytes(k *command.KVKeptValues) int { return len(k.Key) + len(k.Values)*digestBytes }
