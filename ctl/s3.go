@@ -26,7 +26,7 @@ const (
 	s3Spec = `#!/bin/sh
 #dc name=s3 type=system host=true constraints=role!=worker cpu=0.25 memory=1G
 #dc ports=%[1]s=%[2]d health.tcp=%[1]s health.interval=1s update.healthy=1s
-shim=$(readlink /proc/$PPID/exe) && PATH=${shim%%/*}:$PATH
+parent=$(readlink /proc/$PPID/exe) && PATH=${parent%%/*}:$PATH
 exec dc-s3 --mount "$DC_ROOT" --address "$DC_ADDRESS" --port "$PORT_%[3]s" --name "$DC_NODE.node.dc"%[4]s
 `
 )
@@ -146,6 +146,12 @@ func startS3(ctx context.Context, c s3Call) error {
 		return err
 	}
 	if err := c.awaitReady(ctx, dir); err != nil {
+		return err
+	}
+	// The spec differs from that of release 0.12, so no task that cannot decrypt is left by now.
+	if err := c.state.SealAll(); errors.Is(err, s3state.ErrCannotSeal) {
+		fmt.Fprintf(c.Stderr, "warning: %v; run `dcctl s3 start` again after that\n", err)
+	} else if err != nil {
 		return err
 	}
 	if !o.noTLS {

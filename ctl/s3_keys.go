@@ -53,11 +53,15 @@ func printS3Key(_ context.Context, c s3Call) error {
 	if err != nil {
 		return err
 	}
-	keys = slices.DeleteFunc(keys, func(k s3state.Key) bool { return k.User != user.Name || k.UID != user.UID })
+	keys = slices.DeleteFunc(keys, func(k s3state.Key) bool { return !k.IsOf(user) })
 	var key s3state.Key
 	if len(keys) > 0 && !*c.opts.(*bool) {
-		key = keys[len(keys)-1]
-	} else if key, err = c.state.NewKey(user); err != nil {
+		key, err = c.state.Key(keys[len(keys)-1].ID)
+	}
+	if key.ID == "" && err == nil || errors.Is(err, s3state.ErrLost) {
+		key, err = c.state.NewKey(user)
+	}
+	if err != nil {
 		return err
 	}
 	if c.JSON {

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 
@@ -68,6 +69,7 @@ type Job struct {
 	*work.Job
 	Tasks    []*work.Task // by index; nil if never placed
 	Versions map[uint32]*Version
+	Held     string // why it may start no task now, if so
 	user     *user
 	turn     turn
 	movers   int // tasks that were told to move and have no other node yet
@@ -109,6 +111,9 @@ func NewCell() *Cell {
 
 // Job finds a live job; nil if there is none.
 func (c *Cell) Job(id uint64) *Job { return c.jobs[id] }
+
+// Jobs gives the live jobs, in no order.
+func (c *Cell) Jobs() iter.Seq[*Job] { return maps.Values(c.jobs) }
 
 // Node finds a node; nil if it never registered.
 func (c *Cell) Node(id uint64) *Node { return c.byID[id] }

@@ -45,7 +45,7 @@ func (r *round) reconcile(j *Job) *demand {
 	case j.Freeze != nil:
 		r.awaitThaw(d)
 		return d
-	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil:
+	case j.Phase != work.Job_RUNNING || j.Paused || j.Held != "" || j.unreadable() != nil:
 		return d
 	case j.Kind == work.Job_CRON:
 		r.schedule(d)

@@ -25,6 +25,9 @@ func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
 	} else if j.Paused {
 		lines = append(lines, "the job is paused: write thaw to ctl")
 	}
+	if j.Held != "" {
+		lines = append(lines, "no task starts while its user may not submit the job: "+j.Held)
+	}
 	if j.Cleaning() {
 		lines = append(lines, "the job ends when its scratch files in /dc/data have been removed")
 	}

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -12,7 +13,10 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"sync"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"missingos/cmd/dc-s3/gateway"
 )
@@ -51,15 +55,43 @@ func main() {
 func run(cfg gateway.Config, address string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	if os.Getenv(serverVariable) != "" {
+		return serve(ctx, cfg)
+	}
+	listener, err := gateway.Listen(ctx, address) // a low port needs a capability
+	if err != nil {
+		return err
+	}
+	shared, err := listener.(*net.TCPListener).File()
+	if err := cmp.Or(err, listener.Close(), dropCapabilities()); err != nil {
+		return err
+	}
+	return supervise(ctx, shared, cfg.Log)
+}
+
+// serve is the confined process, which alone reads requests.
+func serve(ctx context.Context, cfg gateway.Config) error {
 	syscall.Umask(gateway.Umask)
+	_ = os.WriteFile("/proc/self/comm", []byte("dc-s3"), 0) // otherwise ps shows it as exe
+	inherited, reporter := os.NewFile(listenerFD, "listener"), os.NewFile(reportFD, "reports")
+	report := func() { _, _ = reporter.Write([]byte{0}) } // if the supervisor is gone, this process is killed
+	listener, err1 := net.FileListener(inherited)
+	mounts, err2 := unix.Open("/proc/self/mountinfo", unix.O_RDONLY, 0)
+	if err := cmp.Or(err1, err2, inherited.Close(), confine(cfg.Mount)); err != nil {
+		return err
+	}
+	cfg.ShutOut = sync.OnceFunc(report)
 	server, err := gateway.New(cfg)
 	if err != nil {
 		return err
 	}
-	listener, err := gateway.Listen(ctx, address)
-	if err != nil {
-		return err
-	}
+	report()
+	go func() { // it ends with the process
+		for {
+			server.CheckAccess()
+			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(mounts), Events: unix.POLLPRI}}, -1)
+		}
+	}()
 	cfg.Log.Info("serving S3", "address", listener.Addr(), "tls", !cfg.NoTLS, "version", version)
 	return server.Serve(ctx, listener)
 }

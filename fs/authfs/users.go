@@ -87,8 +87,16 @@ func (t *tree) userDir(name string) synth.Dir {
 			return settings(u), err
 		},
 	})
+	id := synth.Value("auth/"+path+"/id", synth.ValueSpec{
+		Size: func(context.Context) (int64, error) { return 0, nil },
+		Read: func(ctx context.Context) ([]byte, error) {
+			u, err := user(ctx)
+			return fmt.Appendln(nil, u.ID), err
+		},
+	})
 	return synth.Static("auth/"+path, append(children,
 		synth.Named{Name: "ctl", Node: ctl},
+		synth.Named{Name: "id", Node: id},
 		synth.Named{Name: "keys", Node: t.document(path+"/keys", account.MaxKeysBytes)})...)
 }
 

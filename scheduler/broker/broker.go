@@ -72,6 +72,14 @@ func (b *Broker) Measure(n *scheduler.Node, slack work.Amount) bool {
 	return len(news.Pressed)+len(news.Roomier) > 0
 }
 
+// Hold keeps a job from starting tasks for a reason, or with "" lets it.
+func (b *Broker) Hold(j *scheduler.Job, reason string) {
+	if j.Held != reason {
+		j.Held = reason
+		b.wake(j.Id)
+	}
+}
+
 func (b *Broker) hear(news *scheduler.News) {
 	for _, id := range news.Jobs {
 		b.wake(id)

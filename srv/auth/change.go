@@ -58,6 +58,9 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if err != nil {
 		return err
 	}
+	if s.cfg.Format013.Check() == nil {
+		st.trackWithdrawals(l.replica.Clock())
+	}
 	if err = st.apply(req, p, s.cfg.Trees()); err == nil {
 		if err = st.checkLockout(); err == nil {
 			err = st.compile(l.replica.Clock())

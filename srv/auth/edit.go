@@ -110,6 +110,9 @@ func (st *state) makeUser(name string) error {
 		}
 	}
 	st.users[name] = &command.MetaUser{Name: name, Uid: &uid}
+	if st.before != nil { // the time keeps it unique after a recovery
+		st.users[name].Id, st.users[name].NeverHadKeys = uint64(st.before.now)+st.auth.Version, true
+	}
 	_, err := st.edit(name)
 	return err
 }
@@ -133,7 +136,7 @@ func (st *state) setKeys(name, text string) error {
 	if err != nil {
 		return err
 	}
-	u.Keys = []byte(text)
+	u.Keys, u.NeverHadKeys = []byte(text), false
 	_, err = account.ParseKeys(u.Keys)
 	return err
 }

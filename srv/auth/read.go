@@ -102,7 +102,7 @@ func describeUser(r storage.Reader, u *command.MetaUser) account.User {
 	keys, _ := account.ParseKeys(u.Keys) // they were validated when they were stored
 	user := account.User{
 		Name: u.Name, UID: u.GetUid(), GID: gidOf(u), GIDs: u.Gids, Keys: len(keys), Disabled: u.Disabled,
-		MaxPriority: u.MaxPriority,
+		MaxPriority: u.MaxPriority, ID: u.Id,
 	}
 	for g := range meta.UserGroups(r, "") {
 		if slices.Contains(g.Members, u.Name) {

@@ -29,6 +29,7 @@ const confirmFor = time.Second
 type Config struct {
 	Cluster   string
 	Format012 dc.Gate
+	Format013 dc.Gate
 	Audit     func(dc.AuditEvent)
 	Standing  guard.Standing
 	// Now is the time that goes into the certificates of jobs.

@@ -25,6 +25,7 @@ type state struct {
 	users  map[string]*command.MetaUser
 	groups map[string][]string
 	change *command.MetaChangeAuth
+	before *baseline // nil until the gate of 0.13 is open
 }
 
 func newState(a *command.MetaAuth) *state {
@@ -135,12 +136,14 @@ func (st *state) compile(now int64) error {
 			})
 		}
 	}
+	version := max(old.Version+1, uint64(max(now, 0)))
+	st.withdraw(old, m, version)
 	if proto.Size(m) > maxCompiledBytes {
 		return dc.Errorf(dc.TooLarge, "", "",
 			"with the members of their groups, the rules exceed the limit of %d bytes", maxCompiledBytes)
 	}
 	if !proto.Equal(m, old) {
-		m.Version = max(old.Version+1, uint64(max(now, 0)))
+		m.Version = version
 	}
 	st.auth.Compiled, err = proto.Marshal(m)
 	return err

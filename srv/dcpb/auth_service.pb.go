@@ -73,6 +73,7 @@ type AuthRules struct {
 	Enforce       bool                   `protobuf:"varint,2,opt,name=enforce,proto3" json:"enforce,omitempty"`
 	Rules         []*AuthRule            `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	Limits        []*AuthLimit           `protobuf:"bytes,4,rep,name=limits,proto3" json:"limits,omitempty"`
+	Withdrawals   []*AuthWithdrawal      `protobuf:"bytes,5,rep,name=withdrawals,proto3" json:"withdrawals,omitempty"` // the oldest first; behind the gate of 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -135,6 +136,90 @@ func (x *AuthRules) GetLimits() []*AuthLimit {
 	return nil
 }
 
+func (x *AuthRules) GetWithdrawals() []*AuthWithdrawal {
+	if x != nil {
+		return x.Withdrawals
+	}
+	return nil
+}
+
+// AuthWithdrawal is a right that a uid has lost.
+type AuthWithdrawal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Serial        uint64                 `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"` // the version of the rules that brought it
+	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Right         uint32                 `protobuf:"varint,3,opt,name=right,proto3" json:"right,omitempty"` // a policy.Right
+	Gid           uint32                 `protobuf:"varint,4,opt,name=gid,proto3" json:"gid,omitempty"`
+	Disabled      bool                   `protobuf:"varint,5,opt,name=disabled,proto3" json:"disabled,omitempty"` // the uid was that of a disabled user, and no user has got it since
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthWithdrawal) Reset() {
+	*x = AuthWithdrawal{}
+	mi := &file_auth_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthWithdrawal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthWithdrawal) ProtoMessage() {}
+
+func (x *AuthWithdrawal) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthWithdrawal.ProtoReflect.Descriptor instead.
+func (*AuthWithdrawal) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AuthWithdrawal) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *AuthWithdrawal) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *AuthWithdrawal) GetRight() uint32 {
+	if x != nil {
+		return x.Right
+	}
+	return 0
+}
+
+func (x *AuthWithdrawal) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *AuthWithdrawal) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
 // AuthRule is a line of the policy with its names resolved. The group admin is a rule of line 0.
 type AuthRule struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -152,7 +237,7 @@ type AuthRule struct {
 
 func (x *AuthRule) Reset() {
 	*x = AuthRule{}
-	mi := &file_auth_service_proto_msgTypes[2]
+	mi := &file_auth_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -164,7 +249,7 @@ func (x *AuthRule) String() string {
 func (*AuthRule) ProtoMessage() {}
 
 func (x *AuthRule) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[2]
+	mi := &file_auth_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -177,7 +262,7 @@ func (x *AuthRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRule.ProtoReflect.Descriptor instead.
 func (*AuthRule) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{2}
+	return file_auth_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AuthRule) GetLine() uint32 {
@@ -247,7 +332,7 @@ type AuthLimit struct {
 
 func (x *AuthLimit) Reset() {
 	*x = AuthLimit{}
-	mi := &file_auth_service_proto_msgTypes[3]
+	mi := &file_auth_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -259,7 +344,7 @@ func (x *AuthLimit) String() string {
 func (*AuthLimit) ProtoMessage() {}
 
 func (x *AuthLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[3]
+	mi := &file_auth_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -272,7 +357,7 @@ func (x *AuthLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLimit.ProtoReflect.Descriptor instead.
 func (*AuthLimit) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{3}
+	return file_auth_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AuthLimit) GetUid() uint32 {
@@ -306,7 +391,7 @@ type AuthStandingRequest struct {
 
 func (x *AuthStandingRequest) Reset() {
 	*x = AuthStandingRequest{}
-	mi := &file_auth_service_proto_msgTypes[4]
+	mi := &file_auth_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +403,7 @@ func (x *AuthStandingRequest) String() string {
 func (*AuthStandingRequest) ProtoMessage() {}
 
 func (x *AuthStandingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[4]
+	mi := &file_auth_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +416,7 @@ func (x *AuthStandingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthStandingRequest.ProtoReflect.Descriptor instead.
 func (*AuthStandingRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{4}
+	return file_auth_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AuthStandingRequest) GetHeader() *Header {
@@ -358,7 +443,7 @@ type AuthStandingReply struct {
 
 func (x *AuthStandingReply) Reset() {
 	*x = AuthStandingReply{}
-	mi := &file_auth_service_proto_msgTypes[5]
+	mi := &file_auth_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -370,7 +455,7 @@ func (x *AuthStandingReply) String() string {
 func (*AuthStandingReply) ProtoMessage() {}
 
 func (x *AuthStandingReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[5]
+	mi := &file_auth_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -383,7 +468,7 @@ func (x *AuthStandingReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthStandingReply.ProtoReflect.Descriptor instead.
 func (*AuthStandingReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{5}
+	return file_auth_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AuthStandingReply) GetLogins() []*AuthLogin {
@@ -411,7 +496,7 @@ type AuthLogin struct {
 
 func (x *AuthLogin) Reset() {
 	*x = AuthLogin{}
-	mi := &file_auth_service_proto_msgTypes[6]
+	mi := &file_auth_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +508,7 @@ func (x *AuthLogin) String() string {
 func (*AuthLogin) ProtoMessage() {}
 
 func (x *AuthLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[6]
+	mi := &file_auth_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +521,7 @@ func (x *AuthLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLogin.ProtoReflect.Descriptor instead.
 func (*AuthLogin) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{6}
+	return file_auth_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AuthLogin) GetLocalUid() uint32 {
@@ -471,7 +556,7 @@ type AuthLoginRequest struct {
 
 func (x *AuthLoginRequest) Reset() {
 	*x = AuthLoginRequest{}
-	mi := &file_auth_service_proto_msgTypes[7]
+	mi := &file_auth_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +568,7 @@ func (x *AuthLoginRequest) String() string {
 func (*AuthLoginRequest) ProtoMessage() {}
 
 func (x *AuthLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[7]
+	mi := &file_auth_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +581,7 @@ func (x *AuthLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLoginRequest.ProtoReflect.Descriptor instead.
 func (*AuthLoginRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{7}
+	return file_auth_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuthLoginRequest) GetHeader() *Header {
@@ -532,7 +617,7 @@ type AuthLogoutRequest struct {
 
 func (x *AuthLogoutRequest) Reset() {
 	*x = AuthLogoutRequest{}
-	mi := &file_auth_service_proto_msgTypes[8]
+	mi := &file_auth_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -544,7 +629,7 @@ func (x *AuthLogoutRequest) String() string {
 func (*AuthLogoutRequest) ProtoMessage() {}
 
 func (x *AuthLogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[8]
+	mi := &file_auth_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -557,7 +642,7 @@ func (x *AuthLogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLogoutRequest.ProtoReflect.Descriptor instead.
 func (*AuthLogoutRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{8}
+	return file_auth_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthLogoutRequest) GetHeader() *Header {
@@ -601,7 +686,7 @@ type AuthReadRequest struct {
 
 func (x *AuthReadRequest) Reset() {
 	*x = AuthReadRequest{}
-	mi := &file_auth_service_proto_msgTypes[9]
+	mi := &file_auth_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +698,7 @@ func (x *AuthReadRequest) String() string {
 func (*AuthReadRequest) ProtoMessage() {}
 
 func (x *AuthReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[9]
+	mi := &file_auth_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +711,7 @@ func (x *AuthReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthReadRequest.ProtoReflect.Descriptor instead.
 func (*AuthReadRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{9}
+	return file_auth_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AuthReadRequest) GetHeader() *Header {
@@ -675,7 +760,7 @@ type AuthReadReply struct {
 
 func (x *AuthReadReply) Reset() {
 	*x = AuthReadReply{}
-	mi := &file_auth_service_proto_msgTypes[10]
+	mi := &file_auth_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +772,7 @@ func (x *AuthReadReply) String() string {
 func (*AuthReadReply) ProtoMessage() {}
 
 func (x *AuthReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[10]
+	mi := &file_auth_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +785,7 @@ func (x *AuthReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthReadReply.ProtoReflect.Descriptor instead.
 func (*AuthReadReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{10}
+	return file_auth_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AuthReadReply) GetText() []byte {
@@ -739,7 +824,7 @@ type AuthChangeRequest struct {
 
 func (x *AuthChangeRequest) Reset() {
 	*x = AuthChangeRequest{}
-	mi := &file_auth_service_proto_msgTypes[11]
+	mi := &file_auth_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +836,7 @@ func (x *AuthChangeRequest) String() string {
 func (*AuthChangeRequest) ProtoMessage() {}
 
 func (x *AuthChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[11]
+	mi := &file_auth_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +849,7 @@ func (x *AuthChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthChangeRequest.ProtoReflect.Descriptor instead.
 func (*AuthChangeRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{11}
+	return file_auth_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuthChangeRequest) GetHeader() *Header {
@@ -828,7 +913,7 @@ type AuthPutSecretRequest struct {
 
 func (x *AuthPutSecretRequest) Reset() {
 	*x = AuthPutSecretRequest{}
-	mi := &file_auth_service_proto_msgTypes[12]
+	mi := &file_auth_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +925,7 @@ func (x *AuthPutSecretRequest) String() string {
 func (*AuthPutSecretRequest) ProtoMessage() {}
 
 func (x *AuthPutSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[12]
+	mi := &file_auth_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +938,7 @@ func (x *AuthPutSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPutSecretRequest.ProtoReflect.Descriptor instead.
 func (*AuthPutSecretRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{12}
+	return file_auth_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AuthPutSecretRequest) GetHeader() *Header {
@@ -898,7 +983,7 @@ type AuthJobRequest struct {
 
 func (x *AuthJobRequest) Reset() {
 	*x = AuthJobRequest{}
-	mi := &file_auth_service_proto_msgTypes[13]
+	mi := &file_auth_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +995,7 @@ func (x *AuthJobRequest) String() string {
 func (*AuthJobRequest) ProtoMessage() {}
 
 func (x *AuthJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[13]
+	mi := &file_auth_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +1008,7 @@ func (x *AuthJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthJobRequest.ProtoReflect.Descriptor instead.
 func (*AuthJobRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{13}
+	return file_auth_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AuthJobRequest) GetHeader() *Header {
@@ -977,7 +1062,7 @@ type AuthSecretsReply struct {
 
 func (x *AuthSecretsReply) Reset() {
 	*x = AuthSecretsReply{}
-	mi := &file_auth_service_proto_msgTypes[14]
+	mi := &file_auth_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -989,7 +1074,7 @@ func (x *AuthSecretsReply) String() string {
 func (*AuthSecretsReply) ProtoMessage() {}
 
 func (x *AuthSecretsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[14]
+	mi := &file_auth_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1002,7 +1087,7 @@ func (x *AuthSecretsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecretsReply.ProtoReflect.Descriptor instead.
 func (*AuthSecretsReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{14}
+	return file_auth_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AuthSecretsReply) GetValues() map[string][]byte {
@@ -1022,7 +1107,7 @@ type AuthSignJobReply struct {
 
 func (x *AuthSignJobReply) Reset() {
 	*x = AuthSignJobReply{}
-	mi := &file_auth_service_proto_msgTypes[15]
+	mi := &file_auth_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1119,7 @@ func (x *AuthSignJobReply) String() string {
 func (*AuthSignJobReply) ProtoMessage() {}
 
 func (x *AuthSignJobReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[15]
+	mi := &file_auth_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1132,7 @@ func (x *AuthSignJobReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSignJobReply.ProtoReflect.Descriptor instead.
 func (*AuthSignJobReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{15}
+	return file_auth_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AuthSignJobReply) GetCertificate() []byte {
@@ -1073,7 +1158,7 @@ type AuthDone struct {
 
 func (x *AuthDone) Reset() {
 	*x = AuthDone{}
-	mi := &file_auth_service_proto_msgTypes[16]
+	mi := &file_auth_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1170,7 @@ func (x *AuthDone) String() string {
 func (*AuthDone) ProtoMessage() {}
 
 func (x *AuthDone) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[16]
+	mi := &file_auth_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1183,7 @@ func (x *AuthDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDone.ProtoReflect.Descriptor instead.
 func (*AuthDone) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{16}
+	return file_auth_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AuthDone) GetVersion() uint64 {
@@ -1118,7 +1203,7 @@ type AuthListSecretsRequest struct {
 
 func (x *AuthListSecretsRequest) Reset() {
 	*x = AuthListSecretsRequest{}
-	mi := &file_auth_service_proto_msgTypes[17]
+	mi := &file_auth_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1215,7 @@ func (x *AuthListSecretsRequest) String() string {
 func (*AuthListSecretsRequest) ProtoMessage() {}
 
 func (x *AuthListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[17]
+	mi := &file_auth_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1228,7 @@ func (x *AuthListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*AuthListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{17}
+	return file_auth_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AuthListSecretsRequest) GetHeader() *Header {
@@ -1169,7 +1254,7 @@ type AuthSecretList struct {
 
 func (x *AuthSecretList) Reset() {
 	*x = AuthSecretList{}
-	mi := &file_auth_service_proto_msgTypes[18]
+	mi := &file_auth_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1266,7 @@ func (x *AuthSecretList) String() string {
 func (*AuthSecretList) ProtoMessage() {}
 
 func (x *AuthSecretList) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[18]
+	mi := &file_auth_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1279,7 @@ func (x *AuthSecretList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecretList.ProtoReflect.Descriptor instead.
 func (*AuthSecretList) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{18}
+	return file_auth_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AuthSecretList) GetSecrets() []*AuthSecret {
@@ -1218,7 +1303,7 @@ type AuthSecret struct {
 
 func (x *AuthSecret) Reset() {
 	*x = AuthSecret{}
-	mi := &file_auth_service_proto_msgTypes[19]
+	mi := &file_auth_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1315,7 @@ func (x *AuthSecret) String() string {
 func (*AuthSecret) ProtoMessage() {}
 
 func (x *AuthSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[19]
+	mi := &file_auth_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1328,7 @@ func (x *AuthSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecret.ProtoReflect.Descriptor instead.
 func (*AuthSecret) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{19}
+	return file_auth_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AuthSecret) GetName() string {
@@ -1281,18 +1366,129 @@ func (x *AuthSecret) GetEmpty() bool {
 	return false
 }
 
+type AuthSealRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Unseal        bool                   `protobuf:"varint,3,opt,name=unseal,proto3" json:"unseal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSealRequest) Reset() {
+	*x = AuthSealRequest{}
+	mi := &file_auth_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSealRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSealRequest) ProtoMessage() {}
+
+func (x *AuthSealRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSealRequest.ProtoReflect.Descriptor instead.
+func (*AuthSealRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AuthSealRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthSealRequest) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *AuthSealRequest) GetUnseal() bool {
+	if x != nil {
+		return x.Unseal
+	}
+	return false
+}
+
+type AuthSealReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthSealReply) Reset() {
+	*x = AuthSealReply{}
+	mi := &file_auth_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthSealReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthSealReply) ProtoMessage() {}
+
+func (x *AuthSealReply) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthSealReply.ProtoReflect.Descriptor instead.
+func (*AuthSealReply) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *AuthSealReply) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 var File_auth_service_proto protoreflect.FileDescriptor
 
 const file_auth_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12auth_service.proto\x12\x05dc.v1\x1a\trpc.proto\"9\n" +
 	"\x10AuthRulesRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x90\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xc9\x01\n" +
 	"\tAuthRules\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12%\n" +
 	"\x05rules\x18\x03 \x03(\v2\x0f.dc.v1.AuthRuleR\x05rules\x12(\n" +
-	"\x06limits\x18\x04 \x03(\v2\x10.dc.v1.AuthLimitR\x06limits\"\xa8\x01\n" +
+	"\x06limits\x18\x04 \x03(\v2\x10.dc.v1.AuthLimitR\x06limits\x127\n" +
+	"\vwithdrawals\x18\x05 \x03(\v2\x15.dc.v1.AuthWithdrawalR\vwithdrawals\"~\n" +
+	"\x0eAuthWithdrawal\x12\x16\n" +
+	"\x06serial\x18\x01 \x01(\x04R\x06serial\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
+	"\x05right\x18\x03 \x01(\rR\x05right\x12\x10\n" +
+	"\x03gid\x18\x04 \x01(\rR\x03gid\x12\x1a\n" +
+	"\bdisabled\x18\x05 \x01(\bR\bdisabled\"\xa8\x01\n" +
 	"\bAuthRule\x12\x12\n" +
 	"\x04line\x18\x01 \x01(\rR\x04line\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -1384,7 +1580,13 @@ const file_auth_service_proto_rawDesc = "" +
 	"\n" +
 	"changed_ms\x18\x03 \x01(\x03R\tchangedMs\x12\x12\n" +
 	"\x04lost\x18\x04 \x01(\bR\x04lost\x12\x14\n" +
-	"\x05empty\x18\x05 \x01(\bR\x05empty2\xc6\x04\n" +
+	"\x05empty\x18\x05 \x01(\bR\x05empty\"f\n" +
+	"\x0fAuthSealRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
+	"\x06unseal\x18\x03 \x01(\bR\x06unseal\"%\n" +
+	"\rAuthSealReply\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\fR\x05value2\xfc\x04\n" +
 	"\x04Auth\x122\n" +
 	"\x05Rules\x12\x17.dc.v1.AuthRulesRequest\x1a\x10.dc.v1.AuthRules\x12@\n" +
 	"\bStanding\x12\x1a.dc.v1.AuthStandingRequest\x1a\x18.dc.v1.AuthStandingReply\x122\n" +
@@ -1395,7 +1597,8 @@ const file_auth_service_proto_rawDesc = "" +
 	"\tPutSecret\x12\x1b.dc.v1.AuthPutSecretRequest\x1a\x0f.dc.v1.AuthDone\x129\n" +
 	"\aSecrets\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSecretsReply\x129\n" +
 	"\aSignJob\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSignJobReply\x12C\n" +
-	"\vListSecrets\x12\x1d.dc.v1.AuthListSecretsRequest\x1a\x15.dc.v1.AuthSecretListB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\vListSecrets\x12\x1d.dc.v1.AuthListSecretsRequest\x1a\x15.dc.v1.AuthSecretList\x124\n" +
+	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_auth_service_proto_rawDescOnce sync.Once
@@ -1409,75 +1612,82 @@ func file_auth_service_proto_rawDescGZIP() []byte {
 	return file_auth_service_proto_rawDescData
 }
 
-var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_auth_service_proto_goTypes = []any{
 	(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
 	(*AuthRules)(nil),              // 1: dc.v1.AuthRules
-	(*AuthRule)(nil),               // 2: dc.v1.AuthRule
-	(*AuthLimit)(nil),              // 3: dc.v1.AuthLimit
-	(*AuthStandingRequest)(nil),    // 4: dc.v1.AuthStandingRequest
-	(*AuthStandingReply)(nil),      // 5: dc.v1.AuthStandingReply
-	(*AuthLogin)(nil),              // 6: dc.v1.AuthLogin
-	(*AuthLoginRequest)(nil),       // 7: dc.v1.AuthLoginRequest
-	(*AuthLogoutRequest)(nil),      // 8: dc.v1.AuthLogoutRequest
-	(*AuthReadRequest)(nil),        // 9: dc.v1.AuthReadRequest
-	(*AuthReadReply)(nil),          // 10: dc.v1.AuthReadReply
-	(*AuthChangeRequest)(nil),      // 11: dc.v1.AuthChangeRequest
-	(*AuthPutSecretRequest)(nil),   // 12: dc.v1.AuthPutSecretRequest
-	(*AuthJobRequest)(nil),         // 13: dc.v1.AuthJobRequest
-	(*AuthSecretsReply)(nil),       // 14: dc.v1.AuthSecretsReply
-	(*AuthSignJobReply)(nil),       // 15: dc.v1.AuthSignJobReply
-	(*AuthDone)(nil),               // 16: dc.v1.AuthDone
-	(*AuthListSecretsRequest)(nil), // 17: dc.v1.AuthListSecretsRequest
-	(*AuthSecretList)(nil),         // 18: dc.v1.AuthSecretList
-	(*AuthSecret)(nil),             // 19: dc.v1.AuthSecret
-	nil,                            // 20: dc.v1.AuthStandingReply.VersionsEntry
-	nil,                            // 21: dc.v1.AuthSecretsReply.ValuesEntry
-	(*Header)(nil),                 // 22: dc.v1.Header
-	(*Principal)(nil),              // 23: dc.v1.Principal
+	(*AuthWithdrawal)(nil),         // 2: dc.v1.AuthWithdrawal
+	(*AuthRule)(nil),               // 3: dc.v1.AuthRule
+	(*AuthLimit)(nil),              // 4: dc.v1.AuthLimit
+	(*AuthStandingRequest)(nil),    // 5: dc.v1.AuthStandingRequest
+	(*AuthStandingReply)(nil),      // 6: dc.v1.AuthStandingReply
+	(*AuthLogin)(nil),              // 7: dc.v1.AuthLogin
+	(*AuthLoginRequest)(nil),       // 8: dc.v1.AuthLoginRequest
+	(*AuthLogoutRequest)(nil),      // 9: dc.v1.AuthLogoutRequest
+	(*AuthReadRequest)(nil),        // 10: dc.v1.AuthReadRequest
+	(*AuthReadReply)(nil),          // 11: dc.v1.AuthReadReply
+	(*AuthChangeRequest)(nil),      // 12: dc.v1.AuthChangeRequest
+	(*AuthPutSecretRequest)(nil),   // 13: dc.v1.AuthPutSecretRequest
+	(*AuthJobRequest)(nil),         // 14: dc.v1.AuthJobRequest
+	(*AuthSecretsReply)(nil),       // 15: dc.v1.AuthSecretsReply
+	(*AuthSignJobReply)(nil),       // 16: dc.v1.AuthSignJobReply
+	(*AuthDone)(nil),               // 17: dc.v1.AuthDone
+	(*AuthListSecretsRequest)(nil), // 18: dc.v1.AuthListSecretsRequest
+	(*AuthSecretList)(nil),         // 19: dc.v1.AuthSecretList
+	(*AuthSecret)(nil),             // 20: dc.v1.AuthSecret
+	(*AuthSealRequest)(nil),        // 21: dc.v1.AuthSealRequest
+	(*AuthSealReply)(nil),          // 22: dc.v1.AuthSealReply
+	nil,                            // 23: dc.v1.AuthStandingReply.VersionsEntry
+	nil,                            // 24: dc.v1.AuthSecretsReply.ValuesEntry
+	(*Header)(nil),                 // 25: dc.v1.Header
+	(*Principal)(nil),              // 26: dc.v1.Principal
 }
 var file_auth_service_proto_depIdxs = []int32{
-	22, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
-	2,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
-	3,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
-	22, // 3: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
-	6,  // 4: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
-	20, // 5: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
-	23, // 6: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
-	22, // 7: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
-	22, // 8: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
-	22, // 9: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
-	22, // 10: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
-	22, // 11: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
-	22, // 12: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
-	21, // 13: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
-	22, // 14: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
-	19, // 15: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
-	0,  // 16: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
-	4,  // 17: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
-	7,  // 18: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
-	8,  // 19: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
-	9,  // 20: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
-	11, // 21: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
-	12, // 22: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
-	13, // 23: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
-	13, // 24: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
-	17, // 25: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
-	1,  // 26: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
-	5,  // 27: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
-	6,  // 28: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
-	16, // 29: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
-	10, // 30: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
-	16, // 31: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
-	16, // 32: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
-	14, // 33: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
-	15, // 34: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
-	18, // 35: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
-	26, // [26:36] is the sub-list for method output_type
-	16, // [16:26] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	25, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
+	3,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
+	4,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
+	2,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
+	25, // 4: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
+	7,  // 5: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
+	23, // 6: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
+	26, // 7: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
+	25, // 8: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
+	25, // 9: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
+	25, // 10: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
+	25, // 11: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
+	25, // 12: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
+	25, // 13: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
+	24, // 14: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
+	25, // 15: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
+	20, // 16: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
+	25, // 17: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
+	0,  // 18: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
+	5,  // 19: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
+	8,  // 20: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
+	9,  // 21: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
+	10, // 22: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
+	12, // 23: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
+	13, // 24: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
+	14, // 25: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
+	14, // 26: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
+	18, // 27: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
+	21, // 28: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
+	1,  // 29: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
+	6,  // 30: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
+	7,  // 31: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
+	17, // 32: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
+	11, // 33: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
+	17, // 34: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
+	17, // 35: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
+	15, // 36: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
+	16, // 37: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
+	19, // 38: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
+	22, // 39: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
+	29, // [29:40] is the sub-list for method output_type
+	18, // [18:29] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_auth_service_proto_init() }
@@ -1486,15 +1696,15 @@ func file_auth_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_auth_service_proto_msgTypes[3].OneofWrappers = []any{}
-	file_auth_service_proto_msgTypes[8].OneofWrappers = []any{}
+	file_auth_service_proto_msgTypes[4].OneofWrappers = []any{}
+	file_auth_service_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_auth_service_proto_rawDesc), len(file_auth_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ const (
 	Auth_Secrets_FullMethodName     = "/dc.v1.Auth/Secrets"
 	Auth_SignJob_FullMethodName     = "/dc.v1.Auth/SignJob"
 	Auth_ListSecrets_FullMethodName = "/dc.v1.Auth/ListSecrets"
+	Auth_Seal_FullMethodName        = "/dc.v1.Auth/Seal"
 )
 
 // AuthClient is the client API for Auth service.
@@ -51,6 +52,8 @@ type AuthClient interface {
 	Secrets(ctx context.Context, in *AuthJobRequest, opts ...grpc.CallOption) (*AuthSecretsReply, error)
 	SignJob(ctx context.Context, in *AuthJobRequest, opts ...grpc.CallOption) (*AuthSignJobReply, error)
 	ListSecrets(ctx context.Context, in *AuthListSecretsRequest, opts ...grpc.CallOption) (*AuthSecretList, error)
+	// Seal encrypts or decrypts a value with the key of secrets.
+	Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc.CallOption) (*AuthSealReply, error)
 }
 
 type authClient struct {
@@ -161,6 +164,16 @@ func (c *authClient) ListSecrets(ctx context.Context, in *AuthListSecretsRequest
 	return out, nil
 }
 
+func (c *authClient) Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc.CallOption) (*AuthSealReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthSealReply)
+	err := c.cc.Invoke(ctx, Auth_Seal_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AuthServer is the server API for Auth service.
 // All implementations must embed UnimplementedAuthServer
 // for forward compatibility.
@@ -179,6 +192,8 @@ type AuthServer interface {
 	Secrets(context.Context, *AuthJobRequest) (*AuthSecretsReply, error)
 	SignJob(context.Context, *AuthJobRequest) (*AuthSignJobReply, error)
 	ListSecrets(context.Context, *AuthListSecretsRequest) (*AuthSecretList, error)
+	// Seal encrypts or decrypts a value with the key of secrets.
+	Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error)
 	mustEmbedUnimplementedAuthServer()
 }
 
@@ -218,6 +233,9 @@ func (UnimplementedAuthServer) SignJob(context.Context, *AuthJobRequest) (*AuthS
 }
 func (UnimplementedAuthServer) ListSecrets(context.Context, *AuthListSecretsRequest) (*AuthSecretList, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSecrets not implemented")
+}
+func (UnimplementedAuthServer) Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
 }
 func (UnimplementedAuthServer) mustEmbedUnimplementedAuthServer() {}
 func (UnimplementedAuthServer) testEmbeddedByValue()              {}
@@ -420,6 +438,24 @@ func _Auth_ListSecrets_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Auth_Seal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthSealRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).Seal(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_Seal_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).Seal(ctx, req.(*AuthSealRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Auth_ServiceDesc is the grpc.ServiceDesc for Auth service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -466,6 +502,10 @@ var Auth_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSecrets",
 			Handler:    _Auth_ListSecrets_Handler,
+		},
+		{
+			MethodName: "Seal",
+			Handler:    _Auth_Seal_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

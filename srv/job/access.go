@@ -168,7 +168,9 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 	if err != nil {
 		return "", nil // it cannot run, and its file why says so
 	}
-	if err := t.admitRerun(ctx, p, c, j.Name, spec); err != nil {
+	err = cmp.Or(t.admitRerun(ctx, p, c, j.Name, spec),
+		t.cfg.checkWithdrawn(submissionOf(j.Owner, version.Delegation, spec.Host)))
+	if err != nil {
 		return "", dc.Wrap(err, op, j.Name)
 	}
 	if spec.Host {

@@ -17,7 +17,8 @@ import (
 // A submitter is a caller with all that limits the specs it may run. The mounts of a task are in Via.Only.
 type submitter struct {
 	dc.Principal
-	secrets []string // of a task
+	secrets    []string // of a task
+	withdrawal uint64   // in the delegation of a task
 }
 
 // submitter looks up the spec of a caller that is a task. The job may have ended since: a file is submitted some time
@@ -42,7 +43,7 @@ func (t *term) submitter(p dc.Principal) (submitter, error) {
 		return submitter{}, err
 	}
 	v.Narrowed, v.Only, p.Via = len(spec.Mounts) > 0, work.Grants(spec.Reach()), &v
-	return submitter{Principal: p, secrets: spec.Secrets}, nil
+	return submitter{Principal: p, secrets: spec.Secrets, withdrawal: kept.Delegation.GetWithdrawal()}, nil
 }
 
 // admitSubmission checks a new spec for a job of a name, which may be empty. The delegation is nil if it would say
@@ -72,7 +73,14 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 	if d.Parents, err = parentsOf(rules, p); err != nil {
 		return by, nil, err
 	}
-	if d.Subject == p.UID && !d.Narrowed && !d.Contained && len(d.Parents) == 0 {
+	if d.Withdrawal, err = t.cfg.withdrawalSeen(ctx, rules, by); err != nil {
+		return by, nil, err
+	}
+	owner := &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups}
+	if err := t.cfg.checkWithdrawn(submissionOf(owner, d, spec.Host)); err != nil {
+		return by, nil, err
+	}
+	if d.Subject == p.UID && !d.Narrowed && !d.Contained && len(d.Parents) == 0 && d.Withdrawal == 0 {
 		d = nil
 	}
 	return by, d, nil

@@ -52,6 +52,8 @@ type Config struct {
 	Member func(dc.NodeID) (Member, bool)
 	// CheckSecrets says why a user may not give these secrets to a job. By default there are no secrets.
 	CheckSecrets func(ctx context.Context, user uint32, names []string) error
+	// Logins asks the leader of meta whom the logins on a node stand for. Optional.
+	Logins func(context.Context, dc.NodeID) ([]dc.Principal, error)
 }
 
 // Service serves the jobs group when this node leads it.

@@ -11,6 +11,7 @@ import (
 	"missingos/scheduler/broker"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -45,13 +46,16 @@ type term struct {
 	catalog  *Catalog
 
 	scratches map[uint64]scratch // by job
+
+	judgedBy *policy.Rules
+	unjudged map[uint64]struct{} // the jobs that have changed since they were judged by those rules
 }
 
 func newTerm(cfg *Config, r replica.Replica) *term {
 	t := &term{
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
-		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{},
+		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
 	}
 	t.catalog = newCatalog(t)
 	return t
@@ -75,6 +79,7 @@ func (t *term) run(ctx context.Context) error {
 	wg.Go(func() { t.leadRegistry(ctx) })
 	wg.Go(func() { t.removeScratches(ctx) })
 	wg.Go(func() { t.leadBreakpoints(ctx) })
+	wg.Go(func() { t.followRules(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }
@@ -203,6 +208,7 @@ func (t *term) takeLocked(c *work.Change) {
 		t.noteLocked(n)
 	}
 	for _, j := range c.Jobs {
+		t.unjudged[j.Id] = struct{}{}
 		t.noteInputLocked(j)
 		t.noteScratchLocked(j)
 		if t.jobNews.tell(j.Id); j.Ended() {
@@ -238,7 +244,11 @@ func (t *term) plan(ctx context.Context) {
 	for ctx.Err() == nil {
 		t.lockLocated(ctx)
 		now := t.replica.Clock()
-		plan, next := t.broker.Plan(now), t.broker.Next()
+		plan := t.judgeLocked()
+		if plan == nil {
+			plan = t.broker.Plan(now)
+		}
+		next := t.broker.Next()
 		t.mu.Unlock()
 		if plan == nil {
 			wait := time.Minute // the log's clock may jump

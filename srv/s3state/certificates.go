@@ -1,6 +1,7 @@
 package s3state
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -29,7 +30,10 @@ const (
 	serverLifetime    = 90 * day
 )
 
-// CreateAuthority makes the certificate authority unless there is one, and publishes its certificate.
+// The types of the blocks that may hold the authority's key.
+const plainKey, sealedKey = "PRIVATE KEY", "DC SEALED KEY"
+
+// CreateAuthority makes the certificate authority unless there is a usable one, and publishes its certificate.
 func (s State) CreateAuthority() error {
 	fresh, err := issue(&x509.Certificate{
 		Subject: pkix.Name{CommonName: "Missing OS S3 authority " + rand.Text()[:8]},
@@ -42,8 +46,18 @@ func (s State) CreateAuthority() error {
 	if err != nil {
 		return err
 	}
-	text := append(publicPEM(fresh), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
-	if err := s.write(s.Path(authorityFile), text, 0o600, os.Link); err != nil && !errors.Is(err, fs.ErrExist) {
+	block := &pem.Block{Type: sealedKey}
+	if block.Bytes, err = s.seal(key); errors.Is(err, ErrCannotSeal) {
+		block = &pem.Block{Type: plainKey, Bytes: key}
+	} else if err != nil {
+		return err
+	}
+	publish := os.Link
+	if _, err := s.keyPair(authorityFile); errors.Is(err, ErrLost) {
+		publish = os.Rename
+	}
+	text := append(publicPEM(fresh), pem.EncodeToMemory(block)...)
+	if err := s.write(s.Path(authorityFile), text, 0o600, publish); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	authority, err := s.keyPair(authorityFile)
@@ -81,11 +95,47 @@ func (s State) keyPair(name string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	pair, err := tls.X509KeyPair(text, text)
+	var pair tls.Certificate
+	if text, err = convertKey(text, sealedKey, plainKey, s.unseal); err == nil {
+		pair, err = tls.X509KeyPair(text, text)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.Path(name), err)
 	}
 	return &pair, nil
+}
+
+// convertKey replaces the blocks of one type.
+func convertKey(text []byte, from, to string, convert func([]byte) ([]byte, error)) (result []byte, err error) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == from {
+			if block.Bytes, err = convert(block.Bytes); err != nil {
+				return nil, err
+			}
+			block.Type = to
+		}
+		result = append(result, pem.EncodeToMemory(block)...)
+	}
+	return result, nil
+}
+
+func (s State) authorityIsPlain() (bool, error) {
+	text, err := s.read(authorityFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return bytes.Contains(text, []byte(plainKey)), err
+}
+
+func (s State) sealAuthority() error {
+	text, err := s.read(authorityFile)
+	if err != nil || !bytes.Contains(text, []byte(plainKey)) {
+		return err
+	}
+	if text, err = convertKey(text, plainKey, sealedKey, s.seal); err != nil {
+		return err
+	}
+	return s.write(s.Path(authorityFile), text, 0o600, os.Rename)
 }
 
 // issue makes a key and its certificate, which is self-signed without an authority.

@@ -12,23 +12,37 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"missingos/srv/dc/policy"
 )
 
-// A Key lets its holder act as a user, for as long as that user has the uid.
+// A Key lets its holder act as a user, for as long as that user exists and has the uid.
 type Key struct {
 	ID      string    `json:"access_key"`
 	Secret  string    `json:"secret_key"`
 	User    string    `json:"user"`
 	UID     int       `json:"uid"`
 	Created time.Time `json:"created"`
+
+	userID uint64
 }
+
+// A storedKey has either a secret or a sealed one.
+type storedKey struct {
+	Key
+	UserID uint64 `json:"user_id,omitempty"`
+	Sealed []byte `json:"sealed_secret_key,omitempty"`
+}
+
+// IsOf tells whether the key was made for this user, and not for an earlier one with its name.
+func (k Key) IsOf(u User) bool { return k.User == u.Name && k.UID == u.UID && k.userID == u.ID }
 
 // A User is a user of /dc/auth.
 type User struct {
 	Name     string
+	ID       uint64 // differs from those of earlier users
 	UID, GID int
 	Groups   []int
 	Disabled bool
@@ -54,6 +68,13 @@ func (s State) User(name string) (User, error) {
 		return User{}, fmt.Errorf("status of user %s: %w", name, err)
 	}
 	u := User{Name: name, UID: status.UID, GID: status.GID, Disabled: status.State != "enabled"}
+	// A daemon of release 0.12 has no such file, and its users have the id 0.
+	if text, err = os.ReadFile(filepath.Join(s.Mount, "auth/users", name, "id")); err == nil {
+		u.ID, err = strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return User{}, err
+	}
 	for _, word := range status.GIDs {
 		gid, err := strconv.Atoi(word)
 		if err != nil {
@@ -68,36 +89,66 @@ func (s State) User(name string) (User, error) {
 func (s State) NewKey(u User) (Key, error) {
 	k := Key{
 		ID: "DC" + rand.Text()[:18], Secret: (rand.Text() + rand.Text())[:40],
-		User: u.Name, UID: u.UID, Created: time.Now().UTC(),
+		User: u.Name, UID: u.UID, Created: time.Now().UTC(), userID: u.ID,
 	}
-	text, err := json.Marshal(k)
-	if err != nil {
-		return Key{}, err
+	// While the authority is in the clear, the endpoint that runs may be one of release 0.12.
+	plain, err := s.authorityIsPlain()
+	if err == nil {
+		err = s.storeKey(k, !plain, os.Link)
 	}
-	return k, s.write(s.Path(keysDir, k.ID), append(text, '\n'), 0o600, os.Link)
-}
-
-// Key reads a key. The error is fs.ErrNotExist if there is none with that id, which may be any text.
-func (s State) Key(id string) (k Key, _ error) {
-	if !keyForm.MatchString(id) {
-		return k, fs.ErrNotExist
-	}
-	text, err := s.read(keysDir, id)
-	if err == nil && (json.Unmarshal(text, &k) != nil || k.ID != id || k.Secret == "") {
-		err = fmt.Errorf("%s is damaged; remove it", s.Path(keysDir, id))
+	if errors.Is(err, ErrCannotSeal) {
+		err = s.storeKey(k, false, os.Link)
 	}
 	return k, err
 }
 
-// Keys lists the keys by user, the oldest first.
+func (s State) storeKey(k Key, seal bool, publish func(from, to string) error) (err error) {
+	stored := storedKey{Key: k, UserID: k.userID}
+	if seal {
+		if stored.Sealed, err = s.seal([]byte(k.Secret)); err != nil {
+			return err
+		}
+		stored.Secret = ""
+	}
+	text, err := json.Marshal(stored)
+	if err != nil {
+		return err
+	}
+	return s.write(s.Path(keysDir, k.ID), append(text, '\n'), 0o600, publish)
+}
+
+// Key reads a key with its secret. The error is fs.ErrNotExist if there is none with that id, which may be any text.
+func (s State) Key(id string) (Key, error) {
+	k, err := s.storedKey(id)
+	if err == nil && k.Secret == "" {
+		var secret []byte
+		secret, err = s.unseal(k.Sealed)
+		k.Secret = string(secret)
+	}
+	return k.Key, err
+}
+
+func (s State) storedKey(id string) (k storedKey, _ error) {
+	if !keyForm.MatchString(id) {
+		return k, fs.ErrNotExist
+	}
+	text, err := s.read(keysDir, id)
+	if err == nil && (json.Unmarshal(text, &k) != nil || k.ID != id || k.Secret == "" && k.Sealed == nil) {
+		err = fmt.Errorf("%s is damaged; remove it", s.Path(keysDir, id))
+	}
+	k.userID = k.UserID
+	return k, err
+}
+
+// Keys lists the keys by user, the oldest first. It leaves out the secrets that are encrypted; Key gives those.
 func (s State) Keys() (keys []Key, _ error) {
 	entries, err := os.ReadDir(s.Path(keysDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, e := range entries {
-		if k, err := s.Key(e.Name()); err == nil {
-			keys = append(keys, k)
+		if k, err := s.storedKey(e.Name()); err == nil {
+			keys = append(keys, k.Key)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}

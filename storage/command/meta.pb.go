@@ -2700,14 +2700,17 @@ func (x *MetaAuth) GetCompiled() []byte {
 
 // MetaUser is a directory of /dc/auth/users.
 type MetaUser struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           *uint32                `protobuf:"varint,2,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
-	Gid           *uint32                `protobuf:"varint,3,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
-	Gids          []uint32               `protobuf:"varint,4,rep,packed,name=gids,proto3" json:"gids,omitempty"` // supplementary groups
-	Keys          []byte                 `protobuf:"bytes,5,opt,name=keys,proto3" json:"keys,omitempty"`         // in the format of authorized_keys
-	Disabled      bool                   `protobuf:"varint,6,opt,name=disabled,proto3" json:"disabled,omitempty"`
-	MaxPriority   *uint32                `protobuf:"varint,7,opt,name=max_priority,json=maxPriority,proto3,oneof" json:"max_priority,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid         *uint32                `protobuf:"varint,2,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid         *uint32                `protobuf:"varint,3,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	Gids        []uint32               `protobuf:"varint,4,rep,packed,name=gids,proto3" json:"gids,omitempty"` // supplementary groups
+	Keys        []byte                 `protobuf:"bytes,5,opt,name=keys,proto3" json:"keys,omitempty"`         // in the format of authorized_keys
+	Disabled    bool                   `protobuf:"varint,6,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	MaxPriority *uint32                `protobuf:"varint,7,opt,name=max_priority,json=maxPriority,proto3,oneof" json:"max_priority,omitempty"`
+	// These are set behind the gate of 0.13.
+	Id            uint64 `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // differs from those of earlier users
+	NeverHadKeys  bool   `protobuf:"varint,9,opt,name=never_had_keys,json=neverHadKeys,proto3" json:"never_had_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2789,6 +2792,20 @@ func (x *MetaUser) GetMaxPriority() uint32 {
 		return *x.MaxPriority
 	}
 	return 0
+}
+
+func (x *MetaUser) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaUser) GetNeverHadKeys() bool {
+	if x != nil {
+		return x.NeverHadKeys
+	}
+	return false
 }
 
 // MetaUserGroup is a file of /dc/auth/groups.
@@ -3495,7 +3512,7 @@ const file_meta_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
 	"\x06policy\x18\x03 \x01(\tR\x06policy\x12\x1a\n" +
-	"\bcompiled\x18\x04 \x01(\fR\bcompiled\"\xd9\x01\n" +
+	"\bcompiled\x18\x04 \x01(\fR\bcompiled\"\x8f\x02\n" +
 	"\bMetaUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
@@ -3503,7 +3520,9 @@ const file_meta_proto_rawDesc = "" +
 	"\x04gids\x18\x04 \x03(\rR\x04gids\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\fR\x04keys\x12\x1a\n" +
 	"\bdisabled\x18\x06 \x01(\bR\bdisabled\x12&\n" +
-	"\fmax_priority\x18\a \x01(\rH\x02R\vmaxPriority\x88\x01\x01B\x06\n" +
+	"\fmax_priority\x18\a \x01(\rH\x02R\vmaxPriority\x88\x01\x01\x12\x0e\n" +
+	"\x02id\x18\b \x01(\x04R\x02id\x12$\n" +
+	"\x0enever_had_keys\x18\t \x01(\bR\fneverHadKeysB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\x0f\n" +
 	"\r_max_priority\"=\n" +

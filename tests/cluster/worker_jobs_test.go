@@ -33,6 +33,7 @@ func init() {
 
 	workerSuites["secrets"] = workerSuite{map[string]workerAccess{
 		dcpb.Auth_PutSecret_FullMethodName:   closed,
+		dcpb.Auth_Seal_FullMethodName:        closed,
 		dcpb.Auth_ListSecrets_FullMethodName: asUser,
 		dcpb.Auth_Secrets_FullMethodName:     asNode,
 	}, checkSecrets}

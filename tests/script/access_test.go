@@ -51,10 +51,12 @@ var controlFiles = []controlFile{
 	{"auth/groups/admin", everybody, rootOnly, noWrite},
 	{"auth/login", everybody, everybody, "statement root"},
 	{"auth/policy", everybody, rootOnly, noWrite},
+	{"auth/seal", rootOnly, rootOnly, "seal YQ=="},
 	{"auth/secrets/.dc/status", everybody, nobody, ""},
 	{"auth/sessions", everybody, nobody, ""}, // a caller's own
 	{"auth/sessions.json", everybody, nobody, ""},
 	{"auth/users/NAME/ctl", everybody, rootOnly, "enable"},
+	{"auth/users/NAME/id", everybody, nobody, ""},
 	{"auth/users/NAME/keys", everybody, rootOnly, noWrite},
 	{"auth/users/NAME/status", everybody, nobody, ""},
 	{"auth/users/NAME/status.json", everybody, nobody, ""},

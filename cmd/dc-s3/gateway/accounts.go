@@ -10,6 +10,7 @@ import (
 
 	"github.com/versity/versitygw/auth"
 	"golang.org/x/sync/singleflight"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/s3state"
 )
@@ -20,6 +21,7 @@ type accounts struct {
 
 	state   s3state.State
 	log     *slog.Logger
+	shutOut func()
 	loading singleflight.Group
 
 	mu     sync.Mutex
@@ -72,15 +74,32 @@ func (a *accounts) load(id string) (account, error) {
 			return account{}, auth.ErrNoSuchUser
 		}
 	}
+	if errors.Is(err, s3state.ErrLost) {
+		return account{}, auth.ErrNoSuchUser
+	} else if errors.Is(err, fs.ErrPermission) {
+		a.shutOut()
+	}
 	if err != nil {
 		a.log.Warn("cannot read a key", "err", err)
 		return account{}, errUnavailable
 	}
-	if found.Disabled || found.UID != key.UID {
+	if found.Disabled || !key.IsOf(found.User) {
 		return account{}, auth.ErrNoSuchUser
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.recent[key.ID] = found
 	return found, nil
+}
+
+// isShutOut tells whether the process itself is refused. Its thread must have the ids of the process.
+func (a *accounts) isShutOut() bool {
+	dir, err := openPath(a.state.Path(), unix.O_DIRECTORY)
+	if err == nil {
+		dir.Close()
+	} else if errors.Is(err, fs.ErrPermission) {
+		a.shutOut()
+		return true
+	}
+	return false
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -42,7 +43,7 @@ type store struct {
 func newStore(state s3state.State, log *slog.Logger) *store {
 	s := &store{
 		state: state, log: log, self: s3state.User{UID: os.Geteuid(), GID: os.Getegid()},
-		accounts: &accounts{state: state, log: log, recent: map[string]account{}},
+		accounts: &accounts{state: state, log: log, shutOut: func() {}, recent: map[string]account{}},
 
 		progressEvery: progressEvery, hashTimeout: hashTimeout,
 	}
@@ -72,6 +73,9 @@ func (s *store) serve(ctx context.Context, bucket string, do func(*request) erro
 	if err == nil {
 		r.user = found.User
 		err = r.run(do)
+	}
+	if errors.Is(err, unix.EACCES) && s.accounts.isShutOut() {
+		return errUnavailable
 	}
 	return r.translate(err)
 }

@@ -34,12 +34,15 @@ type Config struct {
 	NoTLS bool
 	Hosts []string // the names and addresses in its certificate
 	Log   *slog.Logger
+	// ShutOut, if set, is called when the process may no longer open its own files, as after a new mount under Landlock.
+	ShutOut func()
 }
 
 // A Server is the endpoint on one node. It keeps no state of its own.
 type Server struct {
-	app *fiber.App
-	tls *tls.Config // nil for plain HTTP
+	store *store
+	app   *fiber.App
+	tls   *tls.Config // nil for plain HTTP
 }
 
 // New makes a server. `dcctl s3 start` must have created the state.
@@ -48,6 +51,9 @@ func New(cfg Config) (*Server, error) {
 }
 
 func newServer(cfg Config, s *store) (*Server, error) {
+	if cfg.ShutOut != nil {
+		s.accounts.shutOut = cfg.ShutOut
+	}
 	unusedRoot := middlewares.RootUserConfig{Access: rand.Text(), Secret: rand.Text()}
 	api, err := s3api.New(s, unusedRoot, region, s.accounts, nil, nil, nil, nil,
 		s3api.WithQuiet(), s3api.WithKeepAlive(), s3api.WithConcurrencyLimiter(maxConnections, maxRequests),
@@ -60,7 +66,7 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	if !app.IsValid() || app.Type() != reflect.TypeFor[*fiber.App]() {
 		return nil, errors.New("this version of versitygw has no field app in its server")
 	}
-	server := &Server{app: (*fiber.App)(app.UnsafePointer())}
+	server := &Server{store: s, app: (*fiber.App)(app.UnsafePointer())}
 	server.app.Server().DisablePreParseMultipartForm = true // it would store forms before they are authenticated
 	server.app.Server().WriteBufferSize = 16 << 10          // a TLS record
 	if !cfg.NoTLS {
@@ -68,6 +74,9 @@ func newServer(cfg Config, s *store) (*Server, error) {
 	}
 	return server, err
 }
+
+// CheckAccess calls Config.ShutOut if the next request would.
+func (s *Server) CheckAccess() { s.store.accounts.isShutOut() }
 
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 )
 
 // A Call is one attempt of a request; see client.Call.
@@ -21,6 +22,8 @@ type Client struct {
 	c *client.Client
 	// Format012 refuses changes before they reach a leader that may not know the service.
 	Format012 dc.Gate
+	// Format013 does the same for Seal.
+	Format013 dc.Gate
 }
 
 // New makes a client.
@@ -54,6 +57,15 @@ func (c *Client) Rules(ctx context.Context) (rules *dcpb.AuthRules, err error) {
 		return err
 	})
 	return rules, err
+}
+
+// Logins gives whom the logins on a node stand for now, as the daemon.
+func (c *Client) Logins(ctx context.Context, node dc.NodeID) (all []dc.Principal, _ error) {
+	reply, err := c.Standing(ctx, node)
+	for _, l := range reply.GetLogins() {
+		all = append(all, rpc.PrincipalFrom(l.Principal))
+	}
+	return all, err
 }
 
 // Standing fetches the logins on a node, as the daemon.

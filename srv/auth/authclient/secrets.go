@@ -59,3 +59,16 @@ func (c *Client) Secrets(ctx context.Context, job uint64, version uint32) (value
 	})
 	return values, err
 }
+
+// Seal encrypts a value with the key of secrets, or decrypts one.
+func (c *Client) Seal(ctx context.Context, value []byte, unseal bool) (result []byte, _ error) {
+	if err := c.Format013.Check(); err != nil && !unseal {
+		return nil, err
+	}
+	err := c.Query(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
+		reply, err := s.Seal(ctx, &dcpb.AuthSealRequest{Header: h, Value: value, Unseal: unseal})
+		result = reply.GetValue()
+		return err
+	})
+	return result, err
+}

@@ -81,5 +81,10 @@ func Compile(m *dcpb.AuthRules) *policy.Rules {
 		}
 		limits[l.Uid] = limit
 	}
-	return policy.New(m.Enforce, rules, limits)
+	withdrawals := map[uint32][]policy.Withdrawal{}
+	for _, w := range m.Withdrawals {
+		withdrawals[w.Uid] = append(withdrawals[w.Uid],
+			policy.Withdrawal{Serial: w.Serial, Right: policy.Right(w.Right), GID: w.Gid})
+	}
+	return policy.New(m.Enforce, rules, limits).WithWithdrawals(withdrawals)
 }

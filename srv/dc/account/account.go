@@ -23,6 +23,7 @@ type User struct {
 	Keys        int
 	Disabled    bool
 	MaxPriority *uint32 // nil if it is not set
+	ID          uint64  // differs from those of earlier users; 0 if an earlier release has made it
 }
 
 // A Session is a line of /dc/auth/sessions.

@@ -38,6 +38,8 @@ type Rules struct {
 	limits  map[uint32]Limit
 	admins  map[uint32]bool
 
+	withdrawals map[uint32][]Withdrawal
+
 	rules    []*rule
 	everyone []*rule
 	byUID    map[uint32][]*rule

@@ -458,6 +458,7 @@ const (
 	Decision_CLEANED  Decision_What = 8 // the scratch files of a map/reduce job are gone
 	Decision_FIRE     Decision_What = 6
 	Decision_THAW     Decision_What = 10 // the freeze that lasts until due_ms
+	Decision_KILL     Decision_What = 11 // its user has lost a right that it has; there are withdrawals only behind the gate of 0.13
 )
 
 // Enum value maps for Decision_What.
@@ -473,6 +474,7 @@ var (
 		8:  "CLEANED",
 		6:  "FIRE",
 		10: "THAW",
+		11: "KILL",
 	}
 	Decision_What_value = map[string]int32{
 		"PROMOTE":  0,
@@ -485,6 +487,7 @@ var (
 		"CLEANED":  8,
 		"FIRE":     6,
 		"THAW":     10,
+		"KILL":     11,
 	}
 )
 
@@ -3808,7 +3811,8 @@ type Delegation struct {
 	Subject       uint32                 `protobuf:"varint,1,opt,name=subject,proto3" json:"subject,omitempty"` // the submitter's uid for the rules of the policy
 	Parents       []string               `protobuf:"bytes,2,rep,name=parents,proto3" json:"parents,omitempty"`  // the jobs that submitted this one
 	Contained     bool                   `protobuf:"varint,3,opt,name=contained,proto3" json:"contained,omitempty"`
-	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"` // its submitter had mounts or `login --only`
+	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"`     // its submitter had mounts or `login --only`
+	Withdrawal    uint64                 `protobuf:"varint,5,opt,name=withdrawal,proto3" json:"withdrawal,omitempty"` // the serial of the latest withdrawal from the subject that it takes into account
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3869,6 +3873,13 @@ func (x *Delegation) GetNarrowed() bool {
 		return x.Narrowed
 	}
 	return false
+}
+
+func (x *Delegation) GetWithdrawal() uint64 {
+	if x != nil {
+		return x.Withdrawal
+	}
+	return 0
 }
 
 // Placed is a version of a job that has tasks on a node.
@@ -4497,14 +4508,14 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12,\n" +
 	"\x05cause\x18\x04 \x01(\x0e2\x16.dc.work.v1.Task.CauseR\x05cause\x12\x12\n" +
 	"\x04kill\x18\x05 \x01(\bR\x04kill\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa0\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xab\x02\n" +
 	"\bDecision\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\rR\x04seen\x12-\n" +
 	"\x04what\x18\x03 \x01(\x0e2\x19.dc.work.v1.Decision.WhatR\x04what\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12\x15\n" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"z\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x84\x01\n" +
 	"\x04What\x12\v\n" +
 	"\aPROMOTE\x10\x00\x12\n" +
 	"\n" +
@@ -4518,7 +4529,8 @@ const file_work_proto_rawDesc = "" +
 	"\aCLEANED\x10\b\x12\b\n" +
 	"\x04FIRE\x10\x06\x12\b\n" +
 	"\x04THAW\x10\n" +
-	"\"\xce\x03\n" +
+	"\x12\b\n" +
+	"\x04KILL\x10\v\"\xce\x03\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -4642,13 +4654,16 @@ const file_work_proto_rawDesc = "" +
 	"\x06stdout\x18\x01 \x01(\fR\x06stdout\x12\x16\n" +
 	"\x06stderr\x18\x02 \x01(\fR\x06stderr\x12\x17\n" +
 	"\x04exit\x18\x03 \x01(\x05H\x00R\x04exit\x88\x01\x01B\a\n" +
-	"\x05_exit\"z\n" +
+	"\x05_exit\"\x9a\x01\n" +
 	"\n" +
 	"Delegation\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\rR\asubject\x12\x18\n" +
 	"\aparents\x18\x02 \x03(\tR\aparents\x12\x1c\n" +
 	"\tcontained\x18\x03 \x01(\bR\tcontained\x12\x1a\n" +
-	"\bnarrowed\x18\x04 \x01(\bR\bnarrowed\"\xfc\x02\n" +
+	"\bnarrowed\x18\x04 \x01(\bR\bnarrowed\x12\x1e\n" +
+	"\n" +
+	"withdrawal\x18\x05 \x01(\x04R\n" +
+	"withdrawal\"\xfc\x02\n" +
 	"\x06Placed\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +

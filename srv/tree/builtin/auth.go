@@ -19,7 +19,7 @@ import (
 func newAuthService(env *tree.Env) *auth.Service {
 	return auth.New(auth.Config{
 		Cluster: env.Cluster, Format012: env.Format012, Audit: env.Audit, Standing: env.Standing,
-		Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
+		Format013: env.Format013, Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
 	})
 }
 
@@ -27,7 +27,8 @@ func newAuthService(env *tree.Env) *auth.Service {
 func (b *set) authTree() tree.Tree {
 	return tree.Tree{Name: "auth", Open: func(env *tree.Env) (tree.Parts, error) {
 		service := authclient.New(env.Client)
-		service.Format012 = env.Format012
+		service.Format012, service.Format013 = env.Format012, env.Format013
+		seal := authfs.Seal(service.Seal)
 		var trees map[string]synth.Dir
 		dir := authfs.New(authfs.Config{
 			Service: service, Cache: env.Auth,
@@ -46,6 +47,7 @@ func (b *set) authTree() tree.Tree {
 			},
 			Children: map[string]func() synth.Node{
 				"audit":   b.auditFile,
+				"seal":    func() synth.Node { return seal },
 				"secrets": func() synth.Node { return authfs.Secrets(service) },
 			},
 		})

@@ -38,7 +38,7 @@ func (b *set) jobsTree() tree.Tree {
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
 			Format013: env.Format013,
 			Registry:  jobRegistry{b.registry}, Breakpoints: b.breakpoints,
-			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
+			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{

@@ -29,6 +29,10 @@ func (s *step) plan(p *work.Plan) {
 			count(s.endFreeze(d))
 		case work.Decision_CLEANED:
 			count(s.cleaned(d))
+		case work.Decision_KILL:
+			if j := s.job(d.Job); j != nil {
+				j.stop(true, d.Reason)
+			}
 		default:
 			j := s.planned(d.Job, d.Seen)
 			count(j != nil && j.decide(d))

@@ -40,6 +40,11 @@ func putSecret(tx storage.Tx, op *command.MetaPutSecret) (*command.MetaResult, e
 		return nil, err
 	}
 	s := op.Secret
+	if s == nil && op.NewKey != nil { // for /dc/auth/seal, behind the gate of 0.13
+		c.SecretKeys = append(c.SecretKeys, op.NewKey)
+		tx.Set(clusterKey, encode(c))
+		return &command.MetaResult{}, nil
+	}
 	old, exists := Secret(tx, s.Name)
 	switch {
 	case exists && old.Uid != s.Uid:

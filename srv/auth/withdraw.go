@@ -1,0 +1,102 @@
+package auth
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/auth/cache"
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dcpb"
+	"missingos/storage/command"
+)
+
+// maxWithdrawals is how many withdrawals the rules keep. The jobs that an older one has voided were stopped long ago.
+const maxWithdrawals = 10_000
+
+// A baseline is the users and administrators before a change.
+type baseline struct {
+	users  map[string]*command.MetaUser
+	admins []string
+	now    int64
+}
+
+// trackWithdrawals has compile record the rights that a change takes away. It needs the gate of 0.13.
+func (st *state) trackWithdrawals(now int64) {
+	st.before = &baseline{
+		users: map[string]*command.MetaUser{}, admins: slices.Clone(st.groups[policy.AdminGroup]), now: now,
+	}
+	for name, u := range st.users {
+		st.before.users[name] = proto.CloneOf(u)
+	}
+}
+
+// withdraw carries the withdrawals of the old rules over to the new ones, and adds those of the change.
+func (st *state) withdraw(old, next *dcpb.AuthRules, serial uint64) {
+	type key struct{ uid, right, gid uint32 }
+	latest := map[key]*dcpb.AuthWithdrawal{}
+	for _, w := range slices.Concat(old.Withdrawals, st.losses(old, next, serial)) {
+		latest[key{w.Uid, w.Right, w.Gid}] = proto.CloneOf(w)
+	}
+	byUID := map[uint32]*command.MetaUser{}
+	for _, u := range st.users {
+		byUID[u.GetUid()] = u
+	}
+	for _, w := range latest {
+		w.Disabled = w.Disabled && byUID[w.Uid] == nil
+	}
+	all := slices.SortedFunc(maps.Values(latest), func(a, b *dcpb.AuthWithdrawal) int {
+		return cmp.Or(cmp.Compare(a.Serial, b.Serial), cmp.Compare(a.Uid, b.Uid), cmp.Compare(a.Right, b.Right),
+			cmp.Compare(a.Gid, b.Gid))
+	})
+	next.Withdrawals = all[max(0, len(all)-maxWithdrawals):]
+	for _, w := range next.Withdrawals {
+		if w.Disabled {
+			next.Limits = append(next.Limits, &dcpb.AuthLimit{Uid: w.Uid, Disabled: true})
+		}
+	}
+}
+
+// losses lists what the change takes from users.
+func (st *state) losses(old, next *dcpb.AuthRules, serial uint64) (lost []*dcpb.AuthWithdrawal) {
+	if st.before == nil {
+		return nil
+	}
+	// Being disabled is left out of these rules: it only holds a user's jobs back.
+	rulesBefore := cache.Compile(&dcpb.AuthRules{Version: 1, Rules: old.Rules})
+	rulesNow := cache.Compile(&dcpb.AuthRules{Version: 1, Rules: next.Rules})
+	admins := st.groups[policy.AdminGroup]
+	for name, was := range st.before.users {
+		is, uid := st.users[name], was.GetUid()
+		lose := func(right policy.Right, gid uint32) {
+			lost = append(lost, &dcpb.AuthWithdrawal{Serial: serial, Uid: uid, Right: uint32(right), Gid: gid})
+		}
+		switch {
+		case is != nil && was.NeverHadKeys && !was.Disabled: // it is being set up, and no job has its rights
+			continue
+		case is == nil || is.GetUid() != uid:
+			lose(policy.RightUID, 0)
+			lost[len(lost)-1].Disabled = was.Disabled && uid != 0
+			continue
+		}
+		for _, gid := range slices.Concat(was.Gids, []uint32{gidOf(was)}) {
+			if gid != gidOf(is) && !slices.Contains(is.Gids, gid) {
+				lose(policy.RightGID, gid)
+			}
+		}
+		mayHost := func(rules *policy.Rules, admins []string) bool {
+			d := rules.DecideUser(uid, dc.VerbAdmin, "jobs")
+			return d.Allow || d.Rule == nil && slices.Contains(admins, name)
+		}
+		if mayHost(rulesBefore, st.before.admins) && !mayHost(rulesNow, admins) {
+			lose(policy.RightHost, 0)
+		}
+		if slices.Contains(st.before.admins, name) && !slices.Contains(admins, name) {
+			lose(policy.RightRoot, 0)
+		}
+	}
+	return lost
+}

@@ -1,0 +1,113 @@
+package job
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"missingos/scheduler"
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
+)
+
+// This file makes live jobs follow the rights of their users (docs/design/auth.md#jobs-and-withdrawn-rights).
+
+func submissionOf(owner *work.Owner, d *work.Delegation, host bool) policy.Submission {
+	d = d.OrOwner(owner)
+	return policy.Submission{
+		Subject: d.Subject, Serial: d.Withdrawal, Contained: d.Contained, Host: host,
+		UID: owner.GetUid(), GIDs: append([]uint32{owner.GetGid()}, owner.GetGroups()...),
+	}
+}
+
+// followRules has the jobs judged again whenever the rules may have changed.
+func (t *term) followRules(ctx context.Context) {
+	auth, ok := t.cfg.Auth.(interface{ Changed() <-chan struct{} })
+	for ok && ctx.Err() == nil {
+		changed := auth.Changed()
+		nudge(t.changed)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// judgeLocked holds back the jobs whose users may not start any now. It returns a plan that kills those whose rights
+// have been withdrawn, or nil if there are none.
+func (t *term) judgeLocked() *work.Plan {
+	if rules := t.cfg.Auth.Rules(); rules != t.judgedBy {
+		t.judgedBy = rules
+		for j := range t.broker.Cell.Jobs() {
+			t.unjudged[j.Id] = struct{}{}
+		}
+	}
+	var kills []*work.Decision
+	for id := range t.unjudged {
+		if j := t.broker.Cell.Job(id); j != nil {
+			held, void := judge(t.judgedBy, j)
+			if t.broker.Hold(j, held); void != "" && !j.Kill {
+				if len(kills) < dc.MaxPlanSteps {
+					kills = append(kills, &work.Decision{Job: id, What: work.Decision_KILL, Reason: void})
+				}
+				continue
+			}
+		}
+		delete(t.unjudged, id)
+	}
+	if kills == nil {
+		return nil
+	}
+	return &work.Plan{Decisions: kills}
+}
+
+func judge(rules *policy.Rules, j *scheduler.Job) (held, void string) {
+	if rules == nil {
+		return "", ""
+	}
+	for _, number := range slices.Sorted(maps.Keys(j.Versions)) {
+		v := j.Versions[number]
+		s := submissionOf(j.Owner, v.Record.Delegation, v.Host)
+		if why := rules.Voids(s); why != "" {
+			void = why
+		}
+		if d := rules.DecideUser(s.Subject, dc.VerbExec, pathOf(j.Name, "spec")); !d.Allow {
+			held = d.Why
+		}
+	}
+	return held, void
+}
+
+// withdrawalSeen gives the serial of the latest withdrawal that the rights of a submitter take into account.
+func (c *Config) withdrawalSeen(ctx context.Context, rules *policy.Rules, by submitter) (uint64, error) {
+	latest, v := rules.LatestWithdrawal(policy.Subject(by.Principal)), via(by.Principal)
+	switch {
+	case by.Job != "":
+		return by.withdrawal, nil
+	case latest == 0 || v.Login == 0 || c.Logins == nil:
+		return latest, nil
+	}
+	// The caller's node may not have heard of it yet, or the caller has opened the file before it.
+	logins, err := c.Logins(ctx, by.Node)
+	if err != nil {
+		return 0, err
+	}
+	fromRecord := rules.Enforce() || v.Worker || v.Unchecked
+	current := func(now dc.Principal) bool {
+		return now.Via.Login == v.Login && now.Via.Subject == v.Subject && now.UID == by.UID &&
+			(now.Via.Admin || !v.Admin) && (!fromRecord || now.GID == by.GID && slices.Equal(now.Groups, by.Groups))
+	}
+	if !slices.ContainsFunc(logins, current) {
+		return 0, dc.Errorf(dc.Denied, "", "", "the login of %s has ended or changed; submit the job again", v.User)
+	}
+	return latest, nil
+}
+
+// checkWithdrawn refuses to run a spec with rights that its user has lost.
+func (c *Config) checkWithdrawn(s policy.Submission) error {
+	if why := c.Auth.Rules().Voids(s); why != "" {
+		return dc.Errorf(dc.Denied, "", "", "%s; submit the job again with the rights that remain", why)
+	}
+	return nil
+}
