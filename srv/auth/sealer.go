@@ -43,12 +43,15 @@ func (s *Service) Seal(ctx context.Context, req *dcpb.AuthSealRequest) (*dcpb.Au
 		return &dcpb.AuthSealReply{Value: value}, err
 	}
 	key, fresh := sealingKey(c)
-	if fresh {
+	if fresh || !c.SealedValues { // backups must know that the keys are needed
 		if err := s.cfg.Format013.Check(); err != nil {
 			return nil, err
 		}
+		put := &command.MetaCommand_PutSecret{PutSecret: &command.MetaPutSecret{}}
+		if fresh {
+			put.PutSecret.NewKey = key
+		}
 		// Under the id of a retried request, the key of its first attempt would be stored instead of this one.
-		put := &command.MetaCommand_PutSecret{PutSecret: &command.MetaPutSecret{NewKey: key}}
 		if err := l.propose(ctx, l.replica.NewID(), &command.MetaCommand{Op: put}); err != nil {
 			return nil, err
 		}

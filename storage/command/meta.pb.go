@@ -1677,9 +1677,10 @@ type MetaCluster struct {
 	LastGroup      uint64                 `protobuf:"varint,5,opt,name=last_group,json=lastGroup,proto3" json:"last_group,omitempty"`
 	LastDescriptor uint64                 `protobuf:"varint,6,opt,name=last_descriptor,json=lastDescriptor,proto3" json:"last_descriptor,omitempty"`
 	CreatedMs      int64                  `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"`                           // stored now
-	Authority      *MetaAuthority         `protobuf:"bytes,40,opt,name=authority,proto3" json:"authority,omitempty"`                     // absent until the first rotation
-	SecretKeys     []*MetaSecretKey       `protobuf:"bytes,50,rep,name=secret_keys,json=secretKeys,proto3" json:"secret_keys,omitempty"` // the last one seals new secrets
+	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"`                                  // stored now
+	Authority      *MetaAuthority         `protobuf:"bytes,40,opt,name=authority,proto3" json:"authority,omitempty"`                            // absent until the first rotation
+	SecretKeys     []*MetaSecretKey       `protobuf:"bytes,50,rep,name=secret_keys,json=secretKeys,proto3" json:"secret_keys,omitempty"`        // the last one seals new secrets
+	SealedValues   bool                   `protobuf:"varint,51,opt,name=sealed_values,json=sealedValues,proto3" json:"sealed_values,omitempty"` // /dc/auth/seal has used those keys; behind the gate of 0.13
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1782,6 +1783,13 @@ func (x *MetaCluster) GetSecretKeys() []*MetaSecretKey {
 		return x.SecretKeys
 	}
 	return nil
+}
+
+func (x *MetaCluster) GetSealedValues() bool {
+	if x != nil {
+		return x.SealedValues
+	}
+	return false
 }
 
 // MetaAuthority is the state of the authority's rotation.
@@ -3397,7 +3405,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\v2\x18.dc.command.v1.MetaGroupR\x05group\x12=\n" +
 	"\n" +
 	"descriptor\x18\x03 \x01(\v2\x1d.dc.command.v1.MetaDescriptorR\n" +
-	"descriptor\"\xee\x02\n" +
+	"descriptor\"\x93\x03\n" +
 	"\vMetaCluster\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
 	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
@@ -3411,7 +3419,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x06tokens\x18\b \x01(\rR\x06tokens\x12:\n" +
 	"\tauthority\x18( \x01(\v2\x1c.dc.command.v1.MetaAuthorityR\tauthority\x12=\n" +
 	"\vsecret_keys\x182 \x03(\v2\x1c.dc.command.v1.MetaSecretKeyR\n" +
-	"secretKeys\"\x8e\x02\n" +
+	"secretKeys\x12#\n" +
+	"\rsealed_values\x183 \x01(\bR\fsealedValues\"\x8e\x02\n" +
 	"\rMetaAuthority\x128\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\".dc.command.v1.MetaAuthority.PhaseR\x05phase\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1c\n" +

@@ -40,8 +40,10 @@ func putSecret(tx storage.Tx, op *command.MetaPutSecret) (*command.MetaResult, e
 		return nil, err
 	}
 	s := op.Secret
-	if s == nil && op.NewKey != nil { // for /dc/auth/seal, behind the gate of 0.13
-		c.SecretKeys = append(c.SecretKeys, op.NewKey)
+	if s == nil { // for /dc/auth/seal, behind the gate of 0.13
+		if c.SealedValues = true; op.NewKey != nil {
+			c.SecretKeys = append(c.SecretKeys, op.NewKey)
+		}
 		tx.Set(clusterKey, encode(c))
 		return &command.MetaResult{}, nil
 	}

@@ -39,11 +39,12 @@ func BackupSecret(r storage.Reader) []byte {
 	return mac.Sum(nil)
 }
 
-// BackupSecretKeys returns the keys that open /dc/auth/secrets, for an encrypted backup; nil if there is no secret.
+// BackupSecretKeys returns the keys that open /dc/auth/secrets, for an encrypted backup; nil if there is no secret,
+// and /dc/auth/seal has not been used.
 func BackupSecretKeys(r storage.Reader) []byte {
-	if countSecrets(r) == 0 {
+	c, _ := Cluster(r)
+	if countSecrets(r) == 0 && !c.GetSealedValues() {
 		return nil
 	}
-	c, _ := Cluster(r)
 	return encode(&command.MetaCluster{SecretKeys: c.SecretKeys})
 }
