@@ -125,7 +125,10 @@ func (s *store) DeleteBucket(ctx context.Context, bucket string) error {
 		} else if err != nil {
 			return err
 		}
-		_ = r.asServer(func() error { return os.RemoveAll(r.indexPath("")) }) // see dropIndex
+		_ = r.asServer(func() error { // see dropIndex
+			r.removeOverflow("")
+			return os.RemoveAll(r.indexPath(""))
+		})
 		return r.syncDir(root)
 	})
 }

@@ -24,8 +24,9 @@ type unfinished struct {
 	hidden   string
 
 	written  int64
-	replaces func() int64 // the bytes that publishing it frees; nil if it must fit as it is
-	makeRoom func()       // frees those that it does not replace; may be nil
+	replaces func() int64         // the bytes that publishing it frees; nil if it must fit as it is
+	makeRoom func()               // frees those that it does not replace; may be nil
+	refuge   func() (file, error) // opens the directory to move to; it runs as the server
 	outside  bool
 	limit    int64 // of its size, once it is outside
 }
@@ -33,6 +34,7 @@ type unfinished struct {
 // newObject makes a file without a name. The cluster removes it if the process dies before it is published.
 func (r *request) newObject(dir file) (o *object, err error) {
 	o = &object{unfinished: unfinished{r: r, limit: math.MaxInt64}}
+	o.refuge = func() (file, error) { return openPath(r.store.state.Path(s3state.Uploads), unix.O_PATH) }
 	if !r.store.noTmpfile.Load() {
 		if o.file, err = dir.open("", unix.O_TMPFILE|unix.O_WRONLY); !errors.Is(err, unix.EOPNOTSUPP) {
 			return o, err
@@ -106,7 +108,7 @@ func (o *object) grow(length int64, write func(done int64) (int, error)) error {
 func (o *object) moveOutside() error {
 	var moved *object
 	err := o.r.asServer(func() error {
-		dir, err := openPath(o.r.store.state.Path(s3state.Uploads), unix.O_PATH)
+		dir, err := o.refuge()
 		if err != nil {
 			return err
 		}

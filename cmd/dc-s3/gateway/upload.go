@@ -135,20 +135,31 @@ func (r *request) putPart(key, id string, number int32, fill func(*upload, *obje
 		return nil, err
 	}
 	defer part.discard()
+	part.replaces = func() int64 { return r.sizeOf(key) }
+	part.refuge = func() (file, error) { return r.makeOverflow(u, part.limit) }
 	if err := fill(u, part); err != nil {
 		return nil, err
 	}
-	if err := part.seal(); err != nil {
-		return nil, err
-	}
-	name := strconv.Itoa(int(number))
-	if err = part.link(u.dir, name); err == unix.EEXIST {
-		err = part.renameOver(u.dir, hiddenPrefix+uuid.NewString(), name, func() error { return nil })
+	if name := strconv.Itoa(int(number)); part.outside {
+		err = r.storeInOverflow(u, part, name)
+	} else {
+		err = part.storeAsPart(u.dir, name)
 	}
 	if absent(err) {
 		return nil, errNoSuchUpload
 	}
-	return part, cmp.Or(err, part.Sync())
+	return part, err
+}
+
+func (o *object) storeAsPart(dir file, name string) error {
+	if err := o.seal(); err != nil {
+		return err
+	}
+	err := o.link(dir, name)
+	if err == unix.EEXIST {
+		err = o.renameOver(dir, hiddenPrefix+uuid.NewString(), name, func() error { return nil })
+	}
+	return cmp.Or(err, o.Sync())
 }
 
 // CompleteMultipartUpload keeps the parts until the object is durable, so it can be repeated after any failure.
@@ -188,7 +199,7 @@ func (s *store) CompleteMultipartUpload(
 // part only saves work, and is not one of the locks of names.
 func (r *request) completeOnce(u *upload, in *s3.CompleteMultipartUploadInput) (*object, error) {
 	if number := in.MultipartUpload.Parts[0].PartNumber; number != nil {
-		if first, err := u.dir.open(strconv.Itoa(int(*number)), unix.O_NONBLOCK); err == nil {
+		if first, err := r.openPart(u, int(*number)); err == nil {
 			defer first.Close()
 			if err := first.flock(time.After(joinTimeout)); err != nil {
 				return nil, err
@@ -261,7 +272,7 @@ func (r *request) assemble(u *upload, in *s3.CompleteMultipartUploadInput) (*obj
 // appendPart checks a part against the client's list, and appends it to o. The result is closed.
 func (r *request) appendPart(o *object, u *upload, listed types.CompletedPart, last bool) (*object, error) {
 	invalid := s3err.GetInvalidPartErr(u.id, *listed.PartNumber, *listed.ETag)
-	part, err := r.openObject(u.dir, strconv.Itoa(int(*listed.PartNumber)))
+	part, err := r.openPart(u, int(*listed.PartNumber))
 	if errors.Is(err, errNoSuchKey) {
 		return nil, invalid
 	} else if err != nil {
@@ -305,7 +316,10 @@ func (r *request) removeUpload(u *upload) error {
 
 // dropIndex ignores a failure, since the next listing drops an entry that has no upload.
 func (r *request) dropIndex(id string) {
-	_ = r.asServer(func() error { return os.Remove(r.indexPath(id)) })
+	_ = r.asServer(func() error {
+		r.removeOverflow(id)
+		return os.Remove(r.indexPath(id))
+	})
 }
 
 // removeHidden removes an unfinished object: a file, or a directory of parts.

@@ -29,7 +29,7 @@ func (s *store) ListParts(ctx context.Context, in *s3.ListPartsInput) (s3respons
 		out.ChecksumAlgorithm, out.ChecksumType = u.Checksum.Algorithm, u.Checksum.Type
 		out.StorageClass = types.StorageClassStandard
 		out.PartNumberMarker, _ = strconv.Atoi(*in.PartNumberMarker) // versitygw has checked it
-		names, err := u.dir.Readdirnames(0)
+		names, err := r.partNames(u)
 		if err != nil {
 			return out, err
 		}
@@ -39,10 +39,10 @@ func (s *store) ListParts(ctx context.Context, in *s3.ListPartsInput) (s3respons
 				numbers = append(numbers, n)
 			}
 		}
-		slices.Sort(numbers)
+		numbers = slices.Compact(slices.Sorted(slices.Values(numbers)))
 		out.IsTruncated = len(numbers) > out.MaxParts
 		for _, n := range numbers[:min(len(numbers), out.MaxParts)] {
-			part, err := r.openObject(u.dir, strconv.Itoa(n))
+			part, err := r.openPart(u, n)
 			if err != nil {
 				return out, err
 			}
