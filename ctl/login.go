@@ -36,8 +36,8 @@ func loginCommand() *Command {
 		Noun: "login", Args: "USER", Short: "log in on this node with an SSH key",
 		Long: "Signs a statement with one of the keys in /dc/auth/users/USER/keys. All processes of your uid on this " +
 			"node then act as USER, until the login expires or you log out. Only the user's own uid and root can " +
-			"log in. Without --key, the keys of ssh-agent and then those in ~/.ssh are tried. A key with a " +
-			"passphrase must be in the agent.\n" +
+			"log in. Without --key, the keys of ssh-agent and then those in ~/.ssh are tried, beginning with the " +
+			"one that worked last time. A key with a passphrase must be in the agent.\n" +
 			"With plain tools: sign with ssh-keygen -Y sign, as `cat /dc/auth/login` describes.",
 		Example: "dcctl login ada\ndcctl login ada --key ~/.ssh/id_ed25519 --for 1h --only /dc/data/src:ro",
 		Flags: func(fs *flag.FlagSet) any {
@@ -81,8 +81,11 @@ func runLogin(env *Env, user string, o *loginOptions) error {
 	}
 	defer done()
 	var session []byte
-	for _, signer := range signers {
-		session, err = loginWith(env, filepath.Join(mount, "auth/login"), signer, user, o)
+	last := lastKeyOf(env, user)
+	for _, signer := range last.first(signers) {
+		if session, err = loginWith(env, filepath.Join(mount, "auth/login"), signer, user, o); err == nil {
+			last.remember(signer)
+		}
 		if _, ofMount := errors.AsType[*os.PathError](err); err == nil || ofMount && !errors.Is(err, os.ErrPermission) {
 			break
 		}
