@@ -21,12 +21,13 @@ type snapshotName struct {
 
 type snapshotEntry struct {
 	snapshot file.SnapshotID
+	label    snapshotLabel
 	attr     file.Attr
 }
 
 // find looks a name up, from memory if the kernel's check of the caller is enough.
-func (s *snapshotFS) find(ctx context.Context, dir snapshotFile, name string) (e snapshotEntry, err error) {
-	key := snapshotName{dir: dir, name: name}
+func (s *snapshotFS) find(ctx context.Context, dir *snapshotNode, name string) (e snapshotEntry, err error) {
+	key := snapshotName{dir: dir.snapshotFile, name: name}
 	if dir.snapshot == 0 {
 		live, err := s.fs.cfg.Service.Stat(ctx, dir.ino, 0)
 		if err != nil {
@@ -46,17 +47,17 @@ func (s *snapshotFS) find(ctx context.Context, dir snapshotFile, name string) (e
 	return e, err
 }
 
-func (s *snapshotFS) ask(ctx context.Context, dir snapshotFile, name string) (snapshotEntry, error) {
+func (s *snapshotFS) ask(ctx context.Context, dir *snapshotNode, name string) (snapshotEntry, error) {
 	if dir.snapshot != 0 {
 		a, err := s.service.InSnapshot(dir.snapshot).Lookup(ctx, dir.ino, name)
-		return snapshotEntry{dir.snapshot, a}, err
+		return snapshotEntry{dir.snapshot, dir.label, a}, err
 	}
 	found, err := s.service.FindSnapshot(ctx, dir.ino, name)
 	if err != nil {
 		return snapshotEntry{}, err
 	}
 	a, err := s.service.InSnapshot(found.ID).Stat(ctx, found.Root)
-	return snapshotEntry{found.ID, a}, err
+	return snapshotEntry{found.ID, labelOf(found), a}, err
 }
 
 func (s *snapshotFS) remember(key snapshotName, e snapshotEntry) {
@@ -71,23 +72,23 @@ func (s *snapshotFS) remember(key snapshotName, e snapshotEntry) {
 // A snapshotLister lists one directory, with the inode numbers that the kernel sees.
 type snapshotLister struct {
 	*snapshotFS
-	dir snapshotFile
+	dir *snapshotNode
 }
 
 func (l snapshotLister) List(ctx context.Context, _ file.Ino, after string, limit int) (page []file.Entry, err error) {
 	if id := l.dir.snapshot; id != 0 {
 		page, err = l.service.InSnapshot(id).List(ctx, l.dir.ino, after, limit)
 		for i, e := range page {
-			l.remember(snapshotName{dir: l.dir, name: e.Name}, snapshotEntry{id, e.Attr})
-			page[i].Attr.Ino = file.Ino(snapshotFile{id, e.Attr.Ino}.number())
+			l.remember(snapshotName{dir: l.dir.snapshotFile, name: e.Name}, snapshotEntry{id, l.dir.label, e.Attr})
+			page[i].Attr.Ino = l.dir.label.number(e.Attr)
 		}
 		return page, err
 	}
 	all, err := l.service.Snapshots(ctx, l.dir.ino)
 	all = slices.DeleteFunc(all, func(s file.Snapshot) bool { return s.Name <= after })
 	for _, s := range all[:min(len(all), limit)] {
-		number := snapshotFile{s.ID, s.Root}.number()
-		page = append(page, file.Entry{Name: s.Name, Attr: file.Attr{Ino: file.Ino(number), Mode: file.Dir}})
+		number := labelOf(s).number(file.Attr{Ino: s.Root, Mode: file.Dir})
+		page = append(page, file.Entry{Name: s.Name, Attr: file.Attr{Ino: number, Mode: file.Dir}})
 	}
 	return page, err
 }

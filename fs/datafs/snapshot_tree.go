@@ -40,12 +40,29 @@ type snapshotFile struct {
 	ino      file.Ino
 }
 
-// number is the file's st_ino. It is the same on all nodes, and differs from the live file's, or cp would refuse to
-// copy one over the other.
-func (f snapshotFile) number() uint64 {
-	both := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(f.snapshot)), uint64(f.ino))
-	sum := sha256.Sum256(both)
+// hashed makes a number that is the same on all nodes, and that no live file has.
+func hashed(name string, numbers ...uint64) uint64 {
+	text := []byte(name)
+	for _, n := range numbers {
+		text = binary.BigEndian.AppendUint64(text, n)
+	}
+	sum := sha256.Sum256(text)
 	return binary.BigEndian.Uint64(sum[:])>>1 | snapshotBit
+}
+
+// A snapshotLabel stands for the directory and the name of a snapshot, which a later one can have again.
+type snapshotLabel uint64
+
+func labelOf(s file.Snapshot) snapshotLabel { return snapshotLabel(hashed(s.Name, uint64(s.Root))) }
+
+// number gives the st_ino of a file in a snapshot. Backup programs take a file with another number for changed, and cp
+// and diff take two with one number for the same. So a file has one number in all snapshots until it changes, and never
+// that of the live file. A directory changes with all that is below it, so its number goes by the label.
+func (l snapshotLabel) number(a file.Attr) file.Ino {
+	if a.IsDir() {
+		return file.Ino(hashed("directory", uint64(l), uint64(a.Ino)))
+	}
+	return file.Ino(hashed("file", uint64(a.Ino), uint64(a.Size), uint64(a.Mtime), uint64(a.Ctime)))
 }
 
 func (f snapshotFile) access(want file.Rights) file.Access {
@@ -54,6 +71,7 @@ func (f snapshotFile) access(want file.Rights) file.Access {
 
 type snapshotNode struct {
 	snapshotFile
+	label   snapshotLabel
 	attr    file.Attr // with the numbers that the kernel sees
 	lookups uint64    // under snapshotFS.mu
 }
@@ -85,27 +103,28 @@ func (s *snapshotFS) lookupTop(cancel <-chan struct{}, h *fuse.InHeader, dir fil
 	if err == nil {
 		top := file.Attr{Ino: dir, Mode: file.Dir | 0o755, Nlink: 1, UID: a.UID, GID: a.GID}
 		top.Atime, top.Mtime, top.Ctime = a.Btime, a.Btime, a.Btime
-		s.enter(0, top, h.NodeId, out)
+		s.enter(snapshotEntry{attr: top}, file.Ino(h.NodeId), out)
 	}
 	return s.fs.status(ctx, err)
 }
 
-// enter tells the kernel of a file. Its node id is its number, unless another file has that.
-func (s *snapshotFS) enter(snapshot file.SnapshotID, a file.Attr, parent uint64, out *fuse.EntryOut) {
-	f := snapshotFile{snapshot, a.Ino}
+// enter tells the kernel of a file. Each snapshot has its own node for it.
+func (s *snapshotFS) enter(e snapshotEntry, parent file.Ino, out *fuse.EntryOut) {
+	f, a := snapshotFile{e.snapshot, e.attr.Ino}, e.attr
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id := f.number()
+	id := hashed("", uint64(f.snapshot), uint64(f.ino))
 	for s.nodes[id] != nil && s.nodes[id].snapshotFile != f {
-		id = snapshotFile{snapshot, file.Ino(id)}.number()
+		id = hashed("", uint64(f.snapshot), id)
 	}
-	a.Ino, a.Parent = file.Ino(id), file.Ino(parent)
-	n := &snapshotNode{snapshotFile: f, attr: a, lookups: 1}
+	a.Ino, a.Parent = e.label.number(a), parent
+	n := &snapshotNode{snapshotFile: f, label: e.label, attr: a, lookups: 1}
 	if known := s.nodes[id]; known != nil {
 		n.lookups += known.lookups
 	}
 	s.nodes[id] = n
 	fillEntry(out, a)
+	out.NodeId = id
 	out.SetAttrTimeout(snapshotTTL)
 }
 
@@ -144,11 +163,11 @@ func (s *snapshotFS) on(
 
 func (s *snapshotFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	return s.on(cancel, h, func(ctx context.Context, dir *snapshotNode) error {
-		e, err := s.find(ctx, dir.snapshotFile, name)
+		e, err := s.find(ctx, dir, name)
 		if err != nil {
 			return err
 		}
-		if s.enter(e.snapshot, e.attr, h.NodeId, out); dir.snapshot != 0 {
+		if s.enter(e, dir.attr.Ino, out); dir.snapshot != 0 {
 			out.SetEntryTimeout(snapshotTTL)
 		}
 		return nil
@@ -240,7 +259,7 @@ func (s *snapshotFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	if err == nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		err = d.read(ctx, snapshotLister{s, n.snapshotFile}, in.Offset, out)
+		err = d.read(ctx, snapshotLister{s, n}, in.Offset, out)
 	}
 	return s.fs.status(ctx, err)
 }
