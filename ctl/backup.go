@@ -19,8 +19,8 @@ import (
 const defaultBackupWait = 2 * time.Minute
 
 const destinationHelp = "DEST is a directory or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID and " +
-	"AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL unless the server is Amazon's. Without those keys, the profile " +
-	"AWS_PROFILE or \"default\" in ~/.aws/credentials and ~/.aws/config is used."
+	"AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL unless the server is Amazon's. What is not set is taken from the " +
+	"profile AWS_PROFILE or \"default\" in ~/.aws/credentials and ~/.aws/config."
 
 func backupCommands() []*Command {
 	return []*Command{
@@ -31,7 +31,7 @@ func backupCommands() []*Command {
 				"shares with other backups, and NEW what it added. STATE tells whether all its files are there; only " +
 				"`dcctl backup verify` reads them. It needs neither a cluster nor a private key.\n" + destinationHelp,
 			Example: "dcctl backup ls /mnt/backups/dc",
-			Run:     runBackupList,
+			Run:     abandonable(runBackupList),
 		},
 		{
 			Noun: "backup", Verb: "verify", Args: "DEST", Short: "read all backups and check that they can be restored",
@@ -42,7 +42,7 @@ func backupCommands() []*Command {
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.String("identity", "", "`file` with the age private key (default $DC_BACKUP_IDENTITY)")
 			},
-			Run: runBackupVerify,
+			Run: abandonable(runBackupVerify),
 		},
 		{
 			Noun: "backup", Verb: "prune", Args: "DEST --keep N", Short: "remove all but the newest backups",
@@ -55,8 +55,17 @@ func backupCommands() []*Command {
 				o.addFlags(fs, "keep the newest `N` backups; at least 1")
 				return o
 			},
-			Run: runBackupPrune,
+			Run: abandonable(runBackupPrune),
 		},
+	}
+}
+
+type runFunc = func(context.Context, *Env, any, []string) error
+
+// abandonable lets a signal end a verb whose destination hangs.
+func abandonable(run runFunc) runFunc {
+	return func(ctx context.Context, env *Env, opts any, args []string) error {
+		return store.AbandonIfStuck(ctx, func() error { return run(ctx, env, opts, args) })
 	}
 }
 

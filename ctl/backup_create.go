@@ -22,16 +22,26 @@ import (
 	"missingos/srv/backup/store"
 	"missingos/srv/cut"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/s3state"
 )
 
-const exitMissingBlocks = exitError(3)
+const (
+	exitMissingBlocks = exitError(3)
+	// maxResumptions gives a server about a quarter of an hour to come back.
+	maxResumptions = 15
+	// mountTimeout bounds the look for the destination in the mount.
+	mountTimeout = 10 * time.Second
+)
 
 type createOptions struct {
 	pruneOptions
 	recipients []string
 	rate       int64
 	full       bool
+
+	resumable bool // the destination has been locked, and the backup is not yet made
 }
 
 func backupCreateCommand() *Command {
@@ -42,7 +52,7 @@ func backupCreateCommand() *Command {
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients.",
-		Exits: ", 3 the backup lacks blocks of trees with fewer than three copies",
+		Exits: ", 3 the backup is made, but lacks blocks that could not be read",
 		Example: "dcctl backup create /mnt/backups/dc\n" +
 			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
 		Flags: func(fs *flag.FlagSet) any {
@@ -61,7 +71,7 @@ func backupCreateCommand() *Command {
 			fs.BoolVar(&o.full, "full", false, "store everything again instead of building on earlier backups")
 			return o
 		},
-		Run: runBackupCreate,
+		Run: abandonable(runBackupCreate),
 	}
 }
 
@@ -86,6 +96,8 @@ type createdBackup struct {
 	listedBackup
 	Seconds float64        `json:"seconds"`
 	Pruned  *backup.Pruned `json:"pruned,omitempty"`
+	// MissingFiles lack bytes in this backup.
+	MissingFiles []cut.File `json:"missing_files,omitempty"`
 }
 
 func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) error {
@@ -103,13 +115,27 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 		if _, err := cut.Last(limited, cc); err != nil {
 			return err
 		}
-		createErr = opts.(*createOptions).create(ctx, env, cc, st.Cluster, dest)
+		createErr = opts.(*createOptions).createThroughOutages(ctx, env, cc, st.Cluster, dest)
 		return nil
 	})
 	if err != nil && env.Getenv("DC_TASK") != "" {
 		return fmt.Errorf("%w; a backup job must be root's and needs `host: true`, since a sandbox hides the node", err)
 	}
 	return cmp.Or(err, createErr)
+}
+
+// createThroughOutages begins again from the checkpoint when the destination's server has failed for longer than the
+// lock lasts. A server that has never answered is more likely a wrong address.
+func (o *createOptions) createThroughOutages(
+	ctx context.Context, env *Env, cc *grpc.ClientConn, cluster string, dest store.Store,
+) error {
+	for resumed := 0; ; resumed++ {
+		err := o.create(ctx, env, cc, cluster, dest)
+		if !store.IsOutage(err) || !o.resumable || resumed == maxResumptions || ctx.Err() != nil {
+			return err
+		}
+		env.warnOfBackup(fmt.Sprintf("%v; the backup continues from its checkpoint", err))
+	}
 }
 
 func (o *createOptions) create(
@@ -126,25 +152,44 @@ func (o *createOptions) create(
 	var progress backup.Progress
 	stop := env.showBackupProgress("backing up", "waiting for "+dest.String()+" and the cluster", &progress)
 	defer stop()
+	var missing []file.BlockID
 	w, err := backup.OpenWriter(ctx, dest, backup.WriterConfig{
 		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full,
 		Progress: &progress, Warn: env.warnOfBackup,
+		Missing: func(id file.BlockID) {
+			if len(missing) < cut.MaxNamedBlocks {
+				missing = append(missing, id)
+			}
+		},
 	})
 	if err != nil {
 		return err
 	}
 	defer w.Close()
-	m, err := storeCut(ctx, cc, w)
+	o.resumable = true
+	inside := env.servesItself(ctx, dest)
+	var m *backup.Manifest
+	c, err := cut.Take(ctx, cc)
+	if err == nil {
+		defer c.Close()
+		m, err = w.Create(ctx, backup.Describe(c), readableBlocks{c})
+	}
 	if stop(); err != nil && ctx.Err() != nil {
 		return errors.New("the backup was interrupted; run the same command again to continue it")
 	} else if err != nil {
 		return err
 	}
+	o.resumable = false
+	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
+	result.MissingFiles = env.nameMissingFiles(ctx, c, missing)
+	c.Close()
 	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes()}
-	if err := cut.SetLast(ctx, cc, record); err != nil {
+	if inside {
+		env.warnOfBackup(fmt.Sprintf("%s is served by this cluster's own S3 endpoint, so the backup would be lost with "+
+			"the cluster, and `dcctl doctor` does not count it; use another server or disk", dest))
+	} else if err := cut.SetLast(ctx, cc, record); err != nil {
 		env.warnOfBackup(fmt.Sprintf("the backup is complete, but `dcctl doctor` will not know of it: %v", err))
 	}
-	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
 	if o.keep > 0 {
 		stop := env.showBackupProgress("", "pruning "+dest.String(), new(backup.Progress))
 		pruned, err := w.Prune(ctx, o.keep)
@@ -160,13 +205,48 @@ func (o *createOptions) create(
 	return exitMissingBlocks
 }
 
-func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {
-	c, err := cut.Take(ctx, cc)
-	if err != nil {
-		return nil, err
+// readableBlocks is a cut whose backup goes on without any block that cannot be read.
+type readableBlocks struct{ *cut.Cut }
+
+func (r readableBlocks) Blocks(ctx context.Context, fn func(cut.Block) error) error {
+	return r.Cut.Blocks(ctx, func(b cut.Block) error {
+		b.Optional = true
+		return fn(b)
+	})
+}
+
+// nameMissingFiles warns of each file that lacks blocks in the backup.
+func (e *Env) nameMissingFiles(ctx context.Context, c *cut.Cut, missing []file.BlockID) []cut.File {
+	if len(missing) == 0 {
+		return nil
 	}
-	defer c.Close()
-	return w.Create(ctx, backup.Describe(c), c)
+	files, more, err := c.Files(ctx, missing)
+	for _, f := range files {
+		e.warnOfBackup(fmt.Sprintf("%q lacks %d bytes in this backup", f.Path, f.Bytes))
+	}
+	const others = "`dcctl data check --read` lists those whose blocks are lost"
+	switch {
+	case err != nil:
+		e.warnOfBackup(fmt.Sprintf("cannot name the files that lack blocks (%v); %s", err, others))
+	case more > 0 || len(missing) == cut.MaxNamedBlocks:
+		e.warnOfBackup("further files lack bytes; " + others)
+	}
+	return files
+}
+
+// servesItself tells whether a bucket that this process has locked is a directory of the cluster: the mount then shows
+// the lock.
+func (e *Env) servesItself(ctx context.Context, dest store.Store) bool {
+	path, isBucket := strings.CutPrefix(dest.String(), "s3://")
+	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
+	defer cancel()
+	return isBucket && until(ctx, func() error {
+		mount, err := e.mount()
+		if err == nil && !store.ShowsOwnLock(filepath.Join(mount, s3state.Buckets, path)) {
+			err = os.ErrNotExist
+		}
+		return err
+	}) == nil
 }
 
 func printCreated(env *Env, b createdBackup) error {

@@ -82,11 +82,13 @@ func s3Run(arguments int, run func(context.Context, s3Call) error) func(context.
 		if len(args) != arguments {
 			return usagef("wrong number of arguments")
 		}
-		mount, err := env.mount()
-		if err != nil {
-			return err
-		}
-		return until(ctx, func() error { return run(ctx, s3Call{env, s3state.State{Mount: mount}, opts, args}) })
+		return until(ctx, func() error {
+			mount, err := env.mount()
+			if err != nil {
+				return err
+			}
+			return run(ctx, s3Call{env, s3state.State{Mount: mount}, opts, args})
+		})
 	}
 }
 

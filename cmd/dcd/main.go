@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/backup/store"
 	"missingos/srv/dc"
 	"missingos/srv/node"
 )
@@ -44,9 +45,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 	case "accept-rollback":
 		err = acceptRollback(rest, stderr)
 	case "restore":
-		err = restoreNode(ctx, rest, stdout, stderr)
+		err = store.AbandonIfStuck(ctx, func() error { return restoreNode(ctx, rest, stdout, stderr) })
 	case "recover":
-		err = recoverCluster(ctx, rest, stdout, stderr)
+		err = store.AbandonIfStuck(ctx, func() error { return recoverCluster(ctx, rest, stdout, stderr) })
 	case "reset-admin":
 		err = resetAdmin(rest, stderr)
 	case "cleanup":

@@ -17,6 +17,7 @@ const (
 // A blockPlan says which of the stored blocks a backup reuses.
 type blockPlan struct {
 	packs    map[string]bool // whose blocks are reused
+	sparse   map[string]Pack // whose blocks are stored again, unless the cluster has lost them
 	newBytes int64
 }
 
@@ -30,13 +31,18 @@ func (c *creation) planBlocks(ctx context.Context) (blockPlan, error) {
 	} else if err != nil {
 		return blockPlan{}, err
 	}
-	plan, needed := blockPlan{packs: map[string]bool{}}, map[string]int64{}
+	plan, needed := blockPlan{packs: map[string]bool{}, sparse: map[string]Pack{}}, map[string]int64{}
 	_, err = c.joinBlocks(ctx, c.m.BlockIndex.Layers, func(b joinedBlock) error {
 		plan.newBytes += int64(b.Size)
 		needed[b.stored.pack] += int64(b.Size)
 		return nil
 	})
-	c.m.Packs = slices.DeleteFunc(c.m.Packs, func(p Pack) bool { return 2*needed[p.Name] < p.Bytes })
+	c.m.Packs = slices.DeleteFunc(c.m.Packs, func(p Pack) bool {
+		if 2*needed[p.Name] < p.Bytes {
+			plan.sparse[p.Name] = p
+		}
+		return 2*needed[p.Name] < p.Bytes
+	})
 	for _, p := range c.m.Packs {
 		plan.packs[p.Name] = true
 		plan.newBytes -= needed[p.Name]
@@ -49,6 +55,7 @@ type joinedBlock struct {
 	cut.Block
 	skipped     uint64   // rows of the old index between the previous block and this one
 	stored      location // zero if the old index does not have the block
+	superseded  location // instead of stored, if its pack is not reused
 	fingerprint fingerprint
 	missing     bool // it is optional, and could not be read
 }
@@ -105,6 +112,7 @@ type blockBatch struct {
 // A blockWriter stores the new blocks in packs, and a layer of the index.
 type blockWriter struct {
 	*creation
+	plan      blockPlan
 	below     []Layer
 	index     *layerWriter
 	hasher    *hasher
@@ -116,7 +124,7 @@ type blockWriter struct {
 
 func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 	w := &blockWriter{
-		creation: c, below: c.m.BlockIndex.Layers, index: newLayerWriter(c.up, nil),
+		creation: c, plan: plan, below: c.m.BlockIndex.Layers, index: newLayerWriter(c.up, nil),
 		hasher: newHasher(c.repo.indexKey()), summary: newSummary(),
 		packs: objectWriter{up: c.up}, packBytes: map[string]int64{},
 	}
@@ -125,7 +133,7 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 		batch := new(blockBatch)
 		skipped, err = c.joinBlocks(ctx, w.below, func(b joinedBlock) (err error) {
 			if b.stored.pack != "" && !plan.packs[b.stored.pack] {
-				b.stored, b.skipped = location{}, b.skipped+1
+				b.stored, b.superseded, b.skipped = location{}, b.stored, b.skipped+1
 			}
 			if b.stored.pack == "" {
 				batch.newBytes += b.Size
@@ -151,7 +159,7 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 	c.m.BlockIndex = w.summary.rows(c.m.BlockIndex.Layers)
 	c.m.BlockCount = c.m.BlockIndex.Count
 	if c.m.MissingBlocks > 0 {
-		c.warn("%d blocks of trees with `replicas 1` or `replicas 2` could not be read and are not in this backup; "+
+		c.warn("%d blocks of trees in /dc/data could not be read and are not in this backup; "+
 			"see `dcctl data status`", c.m.MissingBlocks)
 	}
 	return c.rebaseIndex(ctx)
@@ -195,8 +203,16 @@ func (w *blockWriter) add(ctx context.Context, batch *blockBatch) error {
 		bufferPool.Put(batch.buffers)
 	}
 	for _, b := range batch.blocks {
+		if pack, ok := w.plan.sparse[b.superseded.pack]; ok && b.missing {
+			b.stored, b.skipped, b.missing = b.superseded, b.skipped-1, false
+			if !slices.Contains(w.m.Packs, pack) {
+				w.m.Packs = append(w.m.Packs, pack)
+			}
+		}
 		if w.index.edit(ctx, opSkip, b.skipped); b.missing {
-			w.m.MissingBlocks++
+			if w.m.MissingBlocks++; w.cfg.Missing != nil {
+				w.cfg.Missing(b.ID)
+			}
 			continue
 		}
 		w.m.BlockBytes += int64(b.Size)

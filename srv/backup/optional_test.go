@@ -56,3 +56,20 @@ func TestPruningKeepsTheLastBackupThatLacksNoBlock(t *testing.T) {
 	}
 	f.must(f.compare(whole.ID, f.cluster))
 }
+
+func TestALostBlockIsKeptFromAnEarlierBackup(t *testing.T) {
+	f := newFixture(t, false)
+	ids := f.addBlocks(5, 1000)
+	f.create()
+	for _, id := range ids[2:] { // so that the rest of the pack is to be stored again
+		delete(f.cluster.blocks, id)
+	}
+	m, err := f.createFrom(withoutBlock{f.cluster, ids[1]})
+	if f.must(err); m.MissingBlocks != 0 {
+		t.Errorf("%d blocks are missing", m.MissingBlocks)
+	}
+	_, err = f.prune(1)
+	f.must(err)
+	f.must(f.compare(m.ID, f.cluster))
+	f.mustVerify()
+}

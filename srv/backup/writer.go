@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/backup/store"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 const lockRetry = time.Second
@@ -34,6 +35,8 @@ type WriterConfig struct {
 	Progress *Progress
 	// Warn, if not nil, is told of damage that the writer works around.
 	Warn func(message string)
+	// Missing, if not nil, is told of each block that Create leaves out.
+	Missing func(file.BlockID)
 }
 
 // A Writer creates and prunes backups. It holds the store's lock until it is closed. Use it from one goroutine.

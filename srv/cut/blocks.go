@@ -14,7 +14,8 @@ type Block struct {
 	ID    file.BlockID
 	Size  int
 	Nodes []dc.NodeID // that had it at the cut
-	// Optional says that its owner has chosen fewer copies than the default. Its loss must not cost others a backup.
+	// Optional says that a backup is better without it than none. Blocks sets it if its owner has chosen fewer copies
+	// than the default, and a caller may set it for others.
 	Optional bool
 }
 

@@ -129,15 +129,20 @@ func (p *Plan) topicGroups() map[uint64][]uint64 {
 // A named is a table or a topic.
 type named struct {
 	*dcpb.MetaDescriptor
-	groups []uint64
-	added  bool // meta has lost its descriptor
+	groups  []uint64
+	added   bool   // meta has lost its descriptor
+	trashed string // its name in the trash
 }
 
 func (n named) path() string {
-	if n.Kind == kindTable {
-		return "/dc/kv/" + n.Name
+	name := n.Name
+	if n.trashed != "" {
+		name = ".dc/trash/" + n.trashed
 	}
-	return "/dc/topics/" + n.Name
+	if n.Kind == kindTable {
+		return "/dc/kv/" + name
+	}
+	return "/dc/topics/" + name
 }
 
 // named lists the tables or topics by id. If meta is forced, one that it has no name for gets a new one, and is root's.
@@ -146,7 +151,8 @@ func (p *Plan) named(kind string, groups map[uint64][]uint64) map[uint64]named {
 	for _, d := range meta.Descriptors(p.groups[0].state, kind) {
 		all[d.Id] = named{
 			MetaDescriptor: &dcpb.MetaDescriptor{Kind: kind, Name: d.Name, Id: d.Id, Dropping: d.Dropping},
-			groups:         append(groups[d.Id], d.Group),
+			groups:         slices.Concat(groups[d.Id], d.Trash.GetGroups(), []uint64{d.Group}),
+			trashed:        d.Trash.GetEntry(),
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(groups)) {
@@ -164,7 +170,7 @@ func (p *Plan) named(kind string, groups map[uint64][]uint64) map[uint64]named {
 
 func heldBy(g *group, all map[uint64]named) (paths []string) {
 	for _, n := range all {
-		if !n.Dropping && slices.Contains(n.groups, g.Id) {
+		if (!n.Dropping || n.trashed != "") && slices.Contains(n.groups, g.Id) {
 			paths = append(paths, n.path())
 		}
 	}

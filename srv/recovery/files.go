@@ -3,14 +3,16 @@ package recovery
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/lostfiles"
 	"missingos/storage"
+	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
 
@@ -22,30 +24,34 @@ const (
 // files are the data groups together.
 type files struct {
 	layout data.Layout
-	groups map[int]*group      // by number
-	paths  map[file.Ino]string // of directories
-	taken  map[uint16]bool     // slots that may have arrived only in part
+	groups map[int]*group // by number
+	names  *lostfiles.Namer
+	taken  map[uint16]bool // slots that may have arrived only in part
 }
 
 // editFiles is edit for the data groups. Those that are safe can lose blocks too.
 func (p *Plan) editFiles(ctx context.Context, floor uint64) error {
 	f := &files{
 		layout: data.MergeLayouts(p.states(dc.KindData)),
-		groups: map[int]*group{}, paths: map[file.Ino]string{file.Root: dataRoot}, taken: map[uint16]bool{},
+		groups: map[int]*group{}, taken: map[uint16]bool{},
 	}
+	states := map[int]storage.Reader{}
 	for _, g := range p.groups {
 		if digits, ok := strings.CutPrefix(g.Name, dc.KindData+"/"); ok {
 			number, _ := strconv.Atoi(digits)
-			f.groups[number] = g
+			f.groups[number], states[number] = g, g.state
 		}
 	}
+	f.names = lostfiles.New(f.layout, states)
 	for number, g := range f.groups {
 		p.cfg.Progress("looking for the blocks of " + g.Name)
 		lost, moved, err := p.findBlocks(ctx, g)
 		if err != nil {
 			return err
 		}
-		p.Report.Files = append(p.Report.Files, f.damaged(g, lost)...)
+		for _, damaged := range f.names.Damaged(number, lost) {
+			p.Report.Files = append(p.Report.Files, File{damaged.Path, damaged.Bytes})
+		}
 		if !g.forced() {
 			continue
 		}
@@ -127,40 +133,6 @@ func (p *Plan) holders(
 // owner gives the group of an inode, or nil.
 func (f *files) owner(ino file.Ino) *group { return f.groups[f.layout.GroupOf(ino.Slot())] }
 
-// damaged lists the files of g that have bytes in lost blocks.
-func (f *files) damaged(g *group, lost map[file.BlockID]bool) (all []File) {
-	if len(lost) == 0 {
-		return nil
-	}
-	bytes := map[file.Ino]int64{}
-	for ino, n := range data.BytesIn(g.state, lost) {
-		bytes[ino] += n
-	}
-	for ino, n := range bytes {
-		if f.owner(ino) != g {
-			continue
-		}
-		if in, err := data.Inode(g.state, ino); err == nil && in.Nlink > 0 {
-			all = append(all, File{Path: f.dirPath(file.Ino(in.Parent)) + "/" + string(in.Name), LostBytes: n})
-		}
-	}
-	return all
-}
-
-// dirPath gives the path of a directory. If the way to the root is lost, the path begins with an inode number.
-func (f *files) dirPath(dir file.Ino) string {
-	if path, ok := f.paths[dir]; ok {
-		return path
-	}
-	f.paths[dir] = fmt.Sprintf("(lost directory %d)", uint64(dir)) // first, so that a loop ends
-	if g := f.owner(dir); g != nil {
-		if in, err := data.Inode(g.state, dir); err == nil {
-			f.paths[dir] = f.dirPath(file.Ino(in.Parent)) + "/" + string(in.Name)
-		}
-	}
-	return f.paths[dir]
-}
-
 // nameMissingTrees finds the tops of the trees in lost groups, which it adds to those groups, and in taken slots, which
 // it returns. They are known by the entries that other groups have for them.
 func (f *files) nameMissingTrees() (incomplete []string) {
@@ -183,9 +155,13 @@ func (f *files) nameMissingTrees() (incomplete []string) {
 		note(file.Root, dataRoot)
 	}
 	for _, g := range groups {
-		for name := range data.Names(g.state) {
-			if dir, ino := file.Ino(name.Dir), file.Ino(name.Ino); f.owner(dir) == g && !missing(dir) && missing(ino) {
-				note(ino, f.dirPath(dir)+"/"+string(name.Name))
+		for _, names := range []iter.Seq[*command.DataName]{data.Names(g.state), data.KeptNames(g.state)} {
+			for name := range names {
+				if dir, ino := file.Ino(name.Dir), file.Ino(name.Ino); f.owner(dir) == g && !missing(dir) && missing(ino) {
+					for _, path := range f.names.Paths(name) {
+						note(ino, path)
+					}
+				}
 			}
 		}
 	}

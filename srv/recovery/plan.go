@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/paged"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
 )
@@ -58,7 +59,7 @@ func Prepare(ctx context.Context, cfg Config) (_ *Plan, err error) {
 			_ = p.Close()
 		}
 	}()
-	defer catchFault(&err)
+	defer paged.CatchFault(&err)
 	cfg.Progress("looking for the other nodes")
 	surveyErr := p.survey(ctx)
 	if err := cmp.Or(p.checkLostNames(), surveyErr); err != nil { // a mistyped name makes the survey fail

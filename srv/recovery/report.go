@@ -56,7 +56,8 @@ type Group struct {
 	Held []string `json:"held,omitempty"`
 }
 
-// A File has bytes in blocks that no survivor has. Path is one of its names.
+// A File has bytes in blocks that no survivor has. Path is one of its names, which may lie in a trash. Each
+// snapshot that loses bytes of it has a File of its own.
 type File struct {
 	Path      string `json:"path"`
 	LostBytes int64  `json:"lost_bytes"`
@@ -81,7 +82,7 @@ func (p *Plan) fillReport() {
 				line.Time = time.UnixMilli(g.best.ClockMs).UTC()
 			}
 		case Lost:
-			line.Held = slices.Sorted(slices.Values(g.holds))
+			line.Held = slices.Compact(slices.Sorted(slices.Values(g.holds)))
 		}
 		r.Groups = append(r.Groups, line)
 	}

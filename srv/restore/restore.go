@@ -214,13 +214,13 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 	}
 }
 
-// checkBlock accepts the lack of as many optional blocks as the backup has reported.
+// checkBlock accepts the lack of as many blocks as the backup has reported.
 func (r *restorer) checkBlock(l file.Location) error {
 	if size, ok := r.blocks.Size(l.Block); ok && size == l.Bytes {
 		return nil
 	}
 	r.missing[l.Block] = true
-	if r.result.MissingBlocks = len(r.missing); !l.Layout.Reduced() || int64(len(r.missing)) > r.backup.MissingBlocks {
+	if r.result.MissingBlocks = len(r.missing); int64(len(r.missing)) > r.backup.MissingBlocks {
 		return dc.Errorf(dc.Corrupt, "", "", "a file needs block %s, which the backup does not have", l.Block)
 	}
 	return nil

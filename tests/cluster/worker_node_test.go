@@ -24,10 +24,11 @@ func init() {
 		"Progress", "Pull", "Hold", "Digest", "Compare", "Rebuild")
 	everyMethod(rows, closed, "dc.recovery.v1.Recovery", "Survey", "Read", "ShutOut", "Force")
 	everyMethod(rows, closed, "dc.cut.v1.Member", "Open", "Pause", "Resume", "Hold", "Renew", "Rows", "Blocks", "Has",
-		"Close", "SetLast", "Last")
+		"Scan", "Close", "SetLast", "Last")
 	everyMethod(rows, closed, "dc.v1.Daemon", "Finalize", "Describe", "Restart")
 	everyMethod(rows, closed, "dc.doctor.v1.Node", "Examine")
-	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "SetLast", "Last")
+	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",
+		"Last")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
 		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner")
 	everyMethod(rows, socketOnly, "dc.v1.Upgrade", "Finalize", "Describe", "Restart")

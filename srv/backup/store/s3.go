@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
@@ -15,16 +16,15 @@ import (
 	"missingos/srv/dc"
 )
 
-const (
-	readAttempts    = 3 // the client retries requests, but not a body that breaks off
-	parallelRemoves = 8
-)
+const parallelRemoves = 8
 
 // A bucket is a store below a prefix of an S3 bucket.
 type bucket struct {
 	client *minio.Client
 	name   string
 	prefix string // empty, or with a slash at its end
+
+	outageTimeout time.Duration
 }
 
 func openS3(location string, getenv func(string) string) (Store, error) {
@@ -36,7 +36,7 @@ func openS3(location string, getenv func(string) string) (Store, error) {
 	if err := s3utils.CheckValidBucketName(name); err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", "s3://"+location, "%w", err)
 	}
-	b := &bucket{name: name}
+	b := &bucket{name: name, outageTimeout: outageTimeout}
 	for part := range strings.SplitSeq(prefix, "/") {
 		if part == "." || part == ".." {
 			return nil, dc.Errorf(dc.Invalid, "", "s3://"+location, "a prefix cannot contain %q", part)
@@ -55,9 +55,11 @@ func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+
 
 // Put sends one plain request with Content-MD5, which all servers understand. Not all understand chunked signatures.
 func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
-	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
-		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
-	return b.explain(ctx, "write", name, err)
+	return b.persist(ctx, func() error {
+		_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+			minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
+		return b.explain(ctx, "write", name, err)
+	})
 }
 
 func (b *bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64) (n int, err error) {
@@ -68,24 +70,22 @@ func (b *bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64
 	if err := opts.SetRange(offset, offset+int64(len(p))-1); err != nil {
 		return 0, b.explain(ctx, "read", name, err)
 	}
-	for range readAttempts {
-		body, info, _, getErr := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, opts)
-		if minio.ToErrorResponse(getErr).StatusCode == http.StatusRequestedRangeNotSatisfiable {
-			return 0, nil
-		} else if getErr != nil {
-			return 0, b.explain(ctx, "read", name, getErr)
+	err = b.persist(ctx, func() error {
+		body, info, _, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, opts)
+		if n = 0; minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+			return nil
+		} else if err != nil {
+			return b.explain(ctx, "read", name, err)
 		}
+		defer body.Close()
 		want := len(p)
 		if info.Size >= 0 && info.Size < int64(want) {
 			want = int(info.Size)
 		}
 		n, err = io.ReadFull(body, p[:want])
-		body.Close()
-		if err == nil {
-			break
-		}
-	}
-	return n, b.explain(ctx, "read", name, err)
+		return b.explain(ctx, "read", name, err)
+	})
+	return n, err
 }
 
 func (b *bucket) List(ctx context.Context, fn func(name string, sizeBytes int64) error) error {
@@ -100,18 +100,20 @@ func (b *bucket) List(ctx context.Context, fn func(name string, sizeBytes int64)
 // list calls fn for the objects whose names begin with prefix. It leaves out the markers of empty folders.
 func (b *bucket) list(ctx context.Context, prefix string, fn func(name string, info minio.ObjectInfo) error) error {
 	opts := minio.ListObjectsOptions{Prefix: b.prefix + prefix, Recursive: true}
-	for info := range b.client.ListObjectsIter(ctx, b.name, opts) {
-		if info.Err != nil {
-			return b.explain(ctx, "list", prefix, info.Err)
+	return b.persist(ctx, func() error {
+		for info := range b.client.ListObjectsIter(ctx, b.name, opts) {
+			if info.Err != nil {
+				return b.explain(ctx, "list", prefix, info.Err)
+			}
+			if opts.StartAfter = info.Key; strings.HasSuffix(info.Key, "/") {
+				continue
+			}
+			if err := fn(strings.TrimPrefix(info.Key, b.prefix), info); err != nil {
+				return err
+			}
 		}
-		if strings.HasSuffix(info.Key, "/") {
-			continue
-		}
-		if err := fn(strings.TrimPrefix(info.Key, b.prefix), info); err != nil {
-			return err
-		}
-	}
-	return ctx.Err() // a cancelled listing just ends
+		return ctx.Err() // a cancelled listing just ends
+	})
 }
 
 func (b *bucket) Remove(ctx context.Context, names ...string) error {
@@ -119,11 +121,13 @@ func (b *bucket) Remove(ctx context.Context, names ...string) error {
 	g.SetLimit(parallelRemoves)
 	for _, name := range names {
 		g.Go(func() error {
-			err := b.client.RemoveObject(removing, b.name, b.prefix+name, minio.RemoveObjectOptions{})
-			if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
-				return nil
-			}
-			return b.explain(removing, "remove", name, err)
+			return b.persist(removing, func() error {
+				err := b.client.RemoveObject(removing, b.name, b.prefix+name, minio.RemoveObjectOptions{})
+				if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+					return nil
+				}
+				return b.explain(removing, "remove", name, err)
+			})
 		})
 	}
 	return g.Wait()
@@ -136,6 +140,14 @@ func (b *bucket) explain(ctx context.Context, op, name string, err error) error 
 	} else if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+	explained := b.describe(op, name, err)
+	if dc.KindOf(explained) == dc.Unavailable && mayPass(err) {
+		return outage{explained}
+	}
+	return explained
+}
+
+func (b *bucket) describe(op, name string, err error) error {
 	path, server := b.String()+"/"+name, b.client.EndpointURL().Host
 	answer, answered := errors.AsType[minio.ErrorResponse](err)
 	switch {
@@ -145,13 +157,13 @@ func (b *bucket) explain(ctx context.Context, op, name string, err error) error 
 		return dc.Errorf(dc.Invalid, "", b.String(), "%s has no bucket %q; create it first", server, b.name)
 	case answer.Code == minio.NoSuchKey:
 		return dc.Errorf(dc.NotFound, "", path, "is missing")
+	case answer.StatusCode == http.StatusInsufficientStorage || strings.Contains(answer.Code, "Quota"):
+		return dc.Errorf(dc.NoSpace, op, path, "%s answers %s: %w (add space or raise the quota; even a prune needs "+
+			"room for its lock)", server, answer.Code, err)
 	case answer.StatusCode == http.StatusForbidden || answer.StatusCode == http.StatusUnauthorized:
 		return dc.Errorf(dc.Denied, op, path,
 			"%s answers %s: %w (check the access key and its permissions, AWS_ENDPOINT_URL and AWS_REGION)",
 			server, answer.Code, err)
-	case answer.StatusCode == http.StatusInsufficientStorage || strings.Contains(answer.Code, "Quota"):
-		return dc.Errorf(dc.NoSpace, op, path, "%s answers %s: %w (add space or raise the quota; even a prune needs "+
-			"room for its lock)", server, answer.Code, err)
 	}
 	return dc.Errorf(dc.Unavailable, op, path, "%s answers %s: %w", server, answer.Code, err)
 }

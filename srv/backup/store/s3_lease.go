@@ -7,8 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,7 +44,11 @@ type lease struct {
 
 	mu      sync.Mutex
 	renewed time.Time
+	cutOff  bool // the latest renewal has not succeeded in time
 }
+
+// ended has the names of the leases that this process has given up but could not remove.
+var ended sync.Map
 
 // pidSpace is equal for processes that see each other under the same pids.
 var pidSpace = sync.OnceValue(func() string {
@@ -108,8 +115,11 @@ func (l *lease) contend(ctx context.Context) error {
 	return nil
 }
 
-// holderExited tells whether a lease belongs to a process of this machine that no longer exists.
+// holderExited tells whether a lease belongs to a process of this machine that no longer exists or holds it.
 func holderExited(name string) bool {
+	if _, ok := ended.Load(name); ok {
+		return true
+	}
 	match := leasePattern.FindStringSubmatch(name)
 	pid, err := strconv.ParseInt(match[2], 10, 32)
 	return match[1] == pidSpace() && err == nil && pid > 0 && errors.Is(unix.Kill(int(pid), 0), unix.ESRCH)
@@ -127,9 +137,12 @@ func (l *lease) renew(ctx context.Context) {
 			return
 		}
 		start := time.Now()
+		l.mu.Lock()
+		l.cutOff = true
+		l.mu.Unlock()
 		if l.write(ctx) == nil && l.valid() {
 			l.mu.Lock()
-			l.renewed = start
+			l.renewed, l.cutOff = start, false
 			l.mu.Unlock()
 		}
 	}
@@ -143,8 +156,14 @@ func (l *lease) valid() bool {
 }
 
 func (l *lease) lost() error {
-	return dc.Errorf(dc.Stale, "", l.bucket.String(),
+	err := dc.Errorf(dc.Stale, "", l.bucket.String(),
 		"this command has lost its lock, because it was paused or could not reach the server; run it again")
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.cutOff {
+		return outage{err}
+	}
+	return err
 }
 
 func (l *lease) Check(ctx context.Context) error {
@@ -160,5 +179,16 @@ func (l *lease) Unlock() {
 	l.renewing.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), unlockTimeout)
 	defer cancel()
-	_ = l.bucket.Remove(ctx, l.name) // or else it expires
+	ended.Store(l.name, nil)
+	if l.bucket.Remove(ctx, l.name) == nil { // or else it expires
+		ended.Delete(l.name)
+	}
+}
+
+// ShowsOwnLock tells whether a directory has the lock that this process holds on a bucket, and thus is that bucket.
+func ShowsOwnLock(dir string) bool {
+	entries, _ := os.ReadDir(filepath.Join(dir, leasePrefix))
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		return strings.HasPrefix(e.Name(), fmt.Sprintf("%s-%d-", pidSpace(), os.Getpid()))
+	})
 }

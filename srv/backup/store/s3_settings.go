@@ -23,58 +23,94 @@ type settings struct {
 	keyID, secret, token       string
 }
 
-// readSettings reads the variables and files of Amazon's own tools. The variables take precedence, and if they have the
-// keys, no file is read.
-func readSettings(getenv func(string) string) (s settings, err error) {
+// readSettings reads the variables and files of Amazon's own tools. As there, each setting is taken from the variables
+// or else from the profile.
+func readSettings(getenv func(string) string) (settings, error) {
 	env := func(name string) string { return strings.TrimSpace(getenv(name)) } // a file of variables may have CRLF
-	id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY")
-	switch {
-	case id != "" && secret != "":
-		s = settings{keyID: id, secret: secret, token: env("AWS_SESSION_TOKEN")}
-	case id != "" || secret != "":
-		return s, errors.New("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set")
-	default:
-		if s, err = readProfile(env); err != nil {
-			return s, err
+	s := settings{
+		endpoint: cmp.Or(env("AWS_ENDPOINT_URL_S3"), env("AWS_ENDPOINT_URL")),
+		keyID:    env("AWS_ACCESS_KEY_ID"), secret: env("AWS_SECRET_ACCESS_KEY"), token: env("AWS_SESSION_TOKEN"),
+	}
+	if (s.keyID == "") != (s.secret == "") {
+		return settings{}, errors.New("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set")
+	}
+	p, err := readProfile(env)
+	if s.keyID == "" && err == nil {
+		err = p.takeKeys(&s)
+	}
+	if err != nil && (s.keyID == "" || s.endpoint == "") { // otherwise the variables are enough
+		return settings{}, err
+	}
+	if s.endpoint == "" {
+		if s.endpoint, err = p.endpoint(); err != nil {
+			return settings{}, err
 		}
 	}
-	s.endpoint = cmp.Or(env("AWS_ENDPOINT_URL_S3"), env("AWS_ENDPOINT_URL"), s.endpoint, amazonEndpoint)
-	s.region = cmp.Or(env("AWS_REGION"), env("AWS_DEFAULT_REGION"), s.region)
-	s.caBundle = cmp.Or(env("AWS_CA_BUNDLE"), s.caBundle)
+	s.region = cmp.Or(env("AWS_REGION"), env("AWS_DEFAULT_REGION"), p.value("region"))
+	s.caBundle = cmp.Or(env("AWS_CA_BUNDLE"), p.value("ca_bundle"))
 	return s, nil
 }
 
-// readProfile takes each setting from the credentials file, or else from the config file.
-func readProfile(env func(string) string) (settings, error) {
-	home, profile := env("HOME"), cmp.Or(env("AWS_PROFILE"), "default")
+// sections are the values of a file by section and key. A nested value has a key of the form OUTER.INNER.
+type sections map[string]map[string]string
+
+// A profile is one name in the credentials file and the config file.
+type profile struct {
+	name                        string
+	chosen                      bool // by a variable
+	credentials, config         sections
+	credentialsPath, configPath string
+}
+
+func readProfile(env func(string) string) (p profile, err error) {
+	home, chosen := env("HOME"), cmp.Or(env("AWS_PROFILE"), env("AWS_DEFAULT_PROFILE"))
 	if u, err := user.Current(); home == "" && err == nil {
 		home = u.HomeDir
 	}
-	path := cmp.Or(env("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join("/", home, ".aws", "credentials"))
-	credentials, err := readINI(path)
-	if err != nil {
-		return settings{}, err
+	p = profile{
+		name: cmp.Or(chosen, "default"), chosen: chosen != "",
+		credentialsPath: cmp.Or(env("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join("/", home, ".aws", "credentials")),
+		configPath:      cmp.Or(env("AWS_CONFIG_FILE"), filepath.Join("/", home, ".aws", "config")),
 	}
-	config, err := readINI(cmp.Or(env("AWS_CONFIG_FILE"), filepath.Join("/", home, ".aws", "config")))
-	if err != nil {
-		return settings{}, err
+	if p.credentials, err = readINI(p.credentialsPath); err == nil {
+		p.config, err = readINI(p.configPath)
 	}
-	value := func(key string) string {
-		return cmp.Or(credentials[profile][key], config["profile "+profile][key], config[profile][key])
+	return p, err
+}
+
+func (p profile) value(key string) string {
+	return cmp.Or(p.credentials[p.name][key], p.config["profile "+p.name][key], p.config[p.name][key])
+}
+
+func (p profile) takeKeys(s *settings) error {
+	if p.value("role_arn") != "" { // its own keys, if any, are those of another identity
+		return fmt.Errorf("profile %s has a role_arn, and roles are not supported; set AWS_ACCESS_KEY_ID, "+
+			"AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN to keys of the role", p.name)
 	}
-	s := settings{
-		endpoint: value("endpoint_url"), region: value("region"), caBundle: value("ca_bundle"),
-		keyID: value("aws_access_key_id"), secret: value("aws_secret_access_key"), token: value("aws_session_token"),
+	id, secret := p.value("aws_access_key_id"), p.value("aws_secret_access_key")
+	if id == "" || secret == "" {
+		return fmt.Errorf("no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put "+
+			"aws_access_key_id and aws_secret_access_key under [%s] in %s", p.name, p.credentialsPath)
 	}
-	if s.keyID == "" || s.secret == "" {
-		return settings{}, fmt.Errorf("no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put "+
-			"aws_access_key_id and aws_secret_access_key under [%s] in %s", profile, path)
+	s.keyID, s.secret, s.token = id, secret, p.value("aws_session_token")
+	return nil
+}
+
+// endpoint gives Amazon's only if nothing suggests that another was meant.
+func (p profile) endpoint() (string, error) {
+	if p.chosen && p.credentials[p.name] == nil && p.config["profile "+p.name] == nil && p.config[p.name] == nil {
+		return "", fmt.Errorf("there is no profile %s in %s or %s", p.name, p.credentialsPath, p.configPath)
 	}
-	return s, nil
+	name := p.value("services")
+	services := p.config["services "+name]
+	if name != "" && services == nil {
+		return "", fmt.Errorf("profile %s needs a section [services %s] in %s", p.name, name, p.configPath)
+	}
+	return cmp.Or(services["s3.endpoint_url"], p.value("endpoint_url"), p.value("s3.endpoint_url"), amazonEndpoint), nil
 }
 
 // readINI returns the values of a file by section and key. A file that does not exist has none.
-func readINI(path string) (map[string]map[string]string, error) {
+func readINI(path string) (sections, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -89,9 +125,16 @@ func readINI(path string) (map[string]map[string]string, error) {
 	if err != nil { // its text may quote a secret
 		return nil, fmt.Errorf("%s is malformed: it needs lines of [PROFILE] and NAME = VALUE", path)
 	}
-	values := map[string]map[string]string{}
+	values := sections{}
 	for _, section := range f.Sections() {
-		values[strings.TrimSpace(section.Name())] = section.KeysHash()
+		keys := section.KeysHash()
+		for _, outer := range section.Keys() {
+			for _, line := range outer.NestedValues() {
+				inner, value, _ := strings.Cut(line, "=")
+				keys[outer.Name()+"."+strings.ToLower(strings.TrimSpace(inner))] = strings.TrimSpace(value)
+			}
+		}
+		values[strings.Join(strings.Fields(section.Name()), " ")] = keys
 	}
 	return values, nil
 }

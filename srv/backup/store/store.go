@@ -7,8 +7,10 @@ package store
 
 import (
 	"context"
+	"errors"
 	"regexp"
 	"strings"
+	"time"
 
 	"missingos/srv/dc"
 )
@@ -59,4 +61,25 @@ func Open(dest string, getenv func(string) string) (Store, error) {
 			"for a local one with a colon in its name, begin with ./")
 	}
 	return openDir(dest)
+}
+
+// abandonAfter is how long work may take to clean up when it has been cancelled. It is longer than unlockTimeout.
+const abandonAfter = 7 * time.Second
+
+// AbandonIfStuck runs work, and returns without it if it has not ended soon after ctx. The process must then exit. No
+// context ends a call on a disk or a network filesystem that hangs, and a backup survives a kill at any point.
+func AbandonIfStuck(ctx context.Context, work func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- work() }()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(abandonAfter):
+		return errors.New("interrupted while a disk or a server did not answer; run the command again")
+	}
 }

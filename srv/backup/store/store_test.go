@@ -183,15 +183,27 @@ func TestSettingsComeFromTheEnvironmentOrAProfile(t *testing.T) {
 		"AWS_SECRET_ACCESS_KEY = s#1 # comment\r\n[b]\naws_access_key_id = B\naws_secret_access_key = s2\n"+
 		"region = r2\n[program]\ncredential_process = /bin/false x\n"), 0o600))
 	must(t, os.WriteFile(home+"/.aws/config", []byte("[default]\nregion = r1\nsts =\n  endpoint_url = other\n"+
-		"[profile b]\nregion = r3\nendpoint_url = e2\nca_bundle = ca\n"), 0o600))
+		"[profile b]\nregion = r3\nendpoint_url = e2\nca_bundle = ca\n"+
+		"[profile s]\nservices = mine\nendpoint_url = e2\n[services mine]\ns3 =\n  endpoint_url = e3\n"+
+		"[profile lost]\nservices = other\n"+
+		"[profile role]\nrole_arn = r\naws_access_key_id = B\naws_secret_access_key = s2\n"), 0o600))
+	withKeys := func(name, value string) map[string]string {
+		return map[string]string{"AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "s0", name: value}
+	}
 	for _, tc := range []struct {
 		env  map[string]string
 		want settings // zero for an error
 	}{
 		{
 			map[string]string{"AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "s0\r", "AWS_ENDPOINT_URL": "e0\r"},
-			settings{"e0", "", "", "E", "s0", ""},
+			settings{"e0", "r1", "", "E", "s0", ""},
 		},
+		{withKeys("AWS_PROFILE", "b"), settings{"e2", "r2", "ca", "E", "s0", ""}},
+		{withKeys("AWS_PROFILE", "s"), settings{"e3", "", "", "E", "s0", ""}},
+		{withKeys("AWS_PROFILE", "lost"), settings{}},
+		{withKeys("AWS_PROFILE", "misspelt"), settings{}},
+		{withKeys("AWS_CONFIG_FILE", home), settings{}},
+		{map[string]string{"AWS_PROFILE": "role"}, settings{}},
 		{map[string]string{"AWS_ACCESS_KEY_ID": "E"}, settings{}},
 		{map[string]string{}, settings{amazonEndpoint, "r1", "", "A", "s#1", ""}},
 		{map[string]string{"AWS_PROFILE": "b"}, settings{"e2", "r2", "ca", "B", "s2", ""}},

@@ -625,6 +625,278 @@ func (x *ReadBlockReply) GetData() []byte {
 	return nil
 }
 
+type ScanRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Cut           uint64                 `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	Group         uint64                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
+	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	Start         []byte                 `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
+	Reverse       bool                   `protobuf:"varint,7,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // of rows
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScanRequest) Reset() {
+	*x = ScanRequest{}
+	mi := &file_cut_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScanRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScanRequest) ProtoMessage() {}
+
+func (x *ScanRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
+func (*ScanRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ScanRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetCut() uint64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *ScanRequest) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *ScanRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *ScanRequest) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
+	}
+	return false
+}
+
+func (x *ScanRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type FilesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Cut           uint64                 `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	Groups        []uint64               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"` // all data groups
+	Blocks        [][]byte               `protobuf:"bytes,4,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FilesRequest) Reset() {
+	*x = FilesRequest{}
+	mi := &file_cut_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FilesRequest) ProtoMessage() {}
+
+func (x *FilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FilesRequest.ProtoReflect.Descriptor instead.
+func (*FilesRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *FilesRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *FilesRequest) GetCut() uint64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *FilesRequest) GetGroups() []uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *FilesRequest) GetBlocks() [][]byte {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+type File struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // in those blocks
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *File) Reset() {
+	*x = File{}
+	mi := &file_cut_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *File) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*File) ProtoMessage() {}
+
+func (x *File) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use File.ProtoReflect.Descriptor instead.
+func (*File) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *File) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *File) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+type FilesReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Files         []*File                `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	More          uint64                 `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"` // files that did not fit
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FilesReply) Reset() {
+	*x = FilesReply{}
+	mi := &file_cut_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FilesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FilesReply) ProtoMessage() {}
+
+func (x *FilesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FilesReply.ProtoReflect.Descriptor instead.
+func (*FilesReply) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *FilesReply) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *FilesReply) GetMore() uint64 {
+	if x != nil {
+		return x.More
+	}
+	return 0
+}
+
 type HasReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Has           bool                   `protobuf:"varint,1,opt,name=has,proto3" json:"has,omitempty"`
@@ -634,7 +906,7 @@ type HasReply struct {
 
 func (x *HasReply) Reset() {
 	*x = HasReply{}
-	mi := &file_cut_proto_msgTypes[10]
+	mi := &file_cut_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +918,7 @@ func (x *HasReply) String() string {
 func (*HasReply) ProtoMessage() {}
 
 func (x *HasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[10]
+	mi := &file_cut_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +931,7 @@ func (x *HasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasReply.ProtoReflect.Descriptor instead.
 func (*HasReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{10}
+	return file_cut_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HasReply) GetHas() bool {
@@ -682,7 +954,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_cut_proto_msgTypes[11]
+	mi := &file_cut_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +966,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[11]
+	mi := &file_cut_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +979,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{11}
+	return file_cut_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Record) GetTimeMs() int64 {
@@ -748,7 +1020,7 @@ type SetLastRequest struct {
 
 func (x *SetLastRequest) Reset() {
 	*x = SetLastRequest{}
-	mi := &file_cut_proto_msgTypes[12]
+	mi := &file_cut_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +1032,7 @@ func (x *SetLastRequest) String() string {
 func (*SetLastRequest) ProtoMessage() {}
 
 func (x *SetLastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[12]
+	mi := &file_cut_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +1045,7 @@ func (x *SetLastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLastRequest.ProtoReflect.Descriptor instead.
 func (*SetLastRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{12}
+	return file_cut_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetLastRequest) GetHeader() *dcpb.Header {
@@ -799,7 +1071,7 @@ type LastRequest struct {
 
 func (x *LastRequest) Reset() {
 	*x = LastRequest{}
-	mi := &file_cut_proto_msgTypes[13]
+	mi := &file_cut_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +1083,7 @@ func (x *LastRequest) String() string {
 func (*LastRequest) ProtoMessage() {}
 
 func (x *LastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[13]
+	mi := &file_cut_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +1096,7 @@ func (x *LastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LastRequest.ProtoReflect.Descriptor instead.
 func (*LastRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{13}
+	return file_cut_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LastRequest) GetHeader() *dcpb.Header {
@@ -843,7 +1115,7 @@ type LastReply struct {
 
 func (x *LastReply) Reset() {
 	*x = LastReply{}
-	mi := &file_cut_proto_msgTypes[14]
+	mi := &file_cut_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +1127,7 @@ func (x *LastReply) String() string {
 func (*LastReply) ProtoMessage() {}
 
 func (x *LastReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[14]
+	mi := &file_cut_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +1140,7 @@ func (x *LastReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LastReply.ProtoReflect.Descriptor instead.
 func (*LastReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{14}
+	return file_cut_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LastReply) GetRecord() *Record {
@@ -889,7 +1161,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_cut_proto_msgTypes[15]
+	mi := &file_cut_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +1173,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[15]
+	mi := &file_cut_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1186,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{15}
+	return file_cut_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CutRequest) GetHeader() *dcpb.Header {
@@ -947,7 +1219,7 @@ type OpenReply struct {
 
 func (x *OpenReply) Reset() {
 	*x = OpenReply{}
-	mi := &file_cut_proto_msgTypes[16]
+	mi := &file_cut_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1231,7 @@ func (x *OpenReply) String() string {
 func (*OpenReply) ProtoMessage() {}
 
 func (x *OpenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[16]
+	mi := &file_cut_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1244,7 @@ func (x *OpenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenReply.ProtoReflect.Descriptor instead.
 func (*OpenReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{16}
+	return file_cut_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *OpenReply) GetLeads() []uint64 {
@@ -994,7 +1266,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_cut_proto_msgTypes[17]
+	mi := &file_cut_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1006,7 +1278,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[17]
+	mi := &file_cut_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1019,7 +1291,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{17}
+	return file_cut_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResumeRequest) GetHeader() *dcpb.Header {
@@ -1063,7 +1335,7 @@ type ResumeReply struct {
 
 func (x *ResumeReply) Reset() {
 	*x = ResumeReply{}
-	mi := &file_cut_proto_msgTypes[18]
+	mi := &file_cut_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1347,7 @@ func (x *ResumeReply) String() string {
 func (*ResumeReply) ProtoMessage() {}
 
 func (x *ResumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[18]
+	mi := &file_cut_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1360,7 @@ func (x *ResumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeReply.ProtoReflect.Descriptor instead.
 func (*ResumeReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{18}
+	return file_cut_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResumeReply) GetMarked() []*Group {
@@ -1138,7 +1410,7 @@ type HoldRequest struct {
 
 func (x *HoldRequest) Reset() {
 	*x = HoldRequest{}
-	mi := &file_cut_proto_msgTypes[19]
+	mi := &file_cut_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1422,7 @@ func (x *HoldRequest) String() string {
 func (*HoldRequest) ProtoMessage() {}
 
 func (x *HoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[19]
+	mi := &file_cut_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1435,7 @@ func (x *HoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRequest.ProtoReflect.Descriptor instead.
 func (*HoldRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{19}
+	return file_cut_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HoldRequest) GetHeader() *dcpb.Header {
@@ -1204,7 +1476,7 @@ type HoldReply struct {
 
 func (x *HoldReply) Reset() {
 	*x = HoldReply{}
-	mi := &file_cut_proto_msgTypes[20]
+	mi := &file_cut_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1488,7 @@ func (x *HoldReply) String() string {
 func (*HoldReply) ProtoMessage() {}
 
 func (x *HoldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[20]
+	mi := &file_cut_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1501,7 @@ func (x *HoldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldReply.ProtoReflect.Descriptor instead.
 func (*HoldReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{20}
+	return file_cut_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HoldReply) GetHeld() []uint64 {
@@ -1258,7 +1530,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_cut_proto_msgTypes[21]
+	mi := &file_cut_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1542,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[21]
+	mi := &file_cut_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1555,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{21}
+	return file_cut_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RenewRequest) GetHeader() *dcpb.Header {
@@ -1323,7 +1595,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_cut_proto_msgTypes[22]
+	mi := &file_cut_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1607,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_cut_proto_msgTypes[22]
+	mi := &file_cut_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1620,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_cut_proto_rawDescGZIP(), []int{22}
+	return file_cut_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RenewReply) GetLacksNextBlocks() bool {
@@ -1404,7 +1676,28 @@ const file_cut_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12&\n" +
 	"\x05block\x18\x02 \x01(\v2\x10.dc.cut.v1.BlockR\x05block\"$\n" +
 	"\x0eReadBlockReply\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\x1c\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xca\x01\n" +
+	"\vScanRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x04R\x03cut\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\x04R\x05group\x12\x14\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x14\n" +
+	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x06 \x01(\fR\x03end\x12\x18\n" +
+	"\areverse\x18\a \x01(\bR\areverse\x12\x14\n" +
+	"\x05limit\x18\b \x01(\rR\x05limit\"w\n" +
+	"\fFilesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x04R\x03cut\x12\x16\n" +
+	"\x06groups\x18\x03 \x03(\x04R\x06groups\x12\x16\n" +
+	"\x06blocks\x18\x04 \x03(\fR\x06blocks\"0\n" +
+	"\x04File\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"G\n" +
+	"\n" +
+	"FilesReply\x12%\n" +
+	"\x05files\x18\x01 \x03(\v2\x0f.dc.cut.v1.FileR\x05files\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\x04R\x04more\"\x1c\n" +
 	"\bHasReply\x12\x10\n" +
 	"\x03has\x18\x01 \x01(\bR\x03has\"m\n" +
 	"\x06Record\x12\x17\n" +
@@ -1458,14 +1751,15 @@ const file_cut_proto_rawDesc = "" +
 	"nextBlocks\"8\n" +
 	"\n" +
 	"RenewReply\x12*\n" +
-	"\x11lacks_next_blocks\x18\x01 \x01(\bR\x0flacksNextBlocks2\xe3\x02\n" +
+	"\x11lacks_next_blocks\x18\x01 \x01(\bR\x0flacksNextBlocks2\x9c\x03\n" +
 	"\x06Backup\x122\n" +
 	"\x04Take\x12\x16.dc.cut.v1.TakeRequest\x1a\x0e.dc.cut.v1.Cut(\x010\x01\x124\n" +
 	"\x04Rows\x12\x16.dc.cut.v1.PageRequest\x1a\x14.dc.cut.v1.RowsReply\x128\n" +
 	"\x06Blocks\x12\x16.dc.cut.v1.PageRequest\x1a\x16.dc.cut.v1.BlocksReply\x12C\n" +
-	"\tReadBlock\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x19.dc.cut.v1.ReadBlockReply\x12:\n" +
+	"\tReadBlock\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x19.dc.cut.v1.ReadBlockReply\x127\n" +
+	"\x05Files\x12\x17.dc.cut.v1.FilesRequest\x1a\x15.dc.cut.v1.FilesReply\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
-	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply2\xe9\x04\n" +
+	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply2\x9f\x05\n" +
 	"\x06Member\x123\n" +
 	"\x04Open\x12\x15.dc.cut.v1.CutRequest\x1a\x14.dc.cut.v1.OpenReply\x120\n" +
 	"\x05Pause\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
@@ -1473,7 +1767,8 @@ const file_cut_proto_rawDesc = "" +
 	"\x04Hold\x12\x16.dc.cut.v1.HoldRequest\x1a\x14.dc.cut.v1.HoldReply\x127\n" +
 	"\x05Renew\x12\x17.dc.cut.v1.RenewRequest\x1a\x15.dc.cut.v1.RenewReply\x126\n" +
 	"\x04Rows\x12\x16.dc.cut.v1.PageRequest\x1a\x14.dc.cut.v1.RowsReply0\x01\x128\n" +
-	"\x06Blocks\x12\x16.dc.cut.v1.PageRequest\x1a\x16.dc.cut.v1.BlocksReply\x127\n" +
+	"\x06Blocks\x12\x16.dc.cut.v1.PageRequest\x1a\x16.dc.cut.v1.BlocksReply\x124\n" +
+	"\x04Scan\x12\x16.dc.cut.v1.ScanRequest\x1a\x14.dc.cut.v1.RowsReply\x127\n" +
 	"\x03Has\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x13.dc.cut.v1.HasReply\x120\n" +
 	"\x05Close\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
@@ -1491,7 +1786,7 @@ func file_cut_proto_rawDescGZIP() []byte {
 	return file_cut_proto_rawDescData
 }
 
-var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_cut_proto_goTypes = []any{
 	(*Empty)(nil),            // 0: dc.cut.v1.Empty
 	(*TakeRequest)(nil),      // 1: dc.cut.v1.TakeRequest
@@ -1503,79 +1798,90 @@ var file_cut_proto_goTypes = []any{
 	(*BlocksReply)(nil),      // 7: dc.cut.v1.BlocksReply
 	(*ReadBlockRequest)(nil), // 8: dc.cut.v1.ReadBlockRequest
 	(*ReadBlockReply)(nil),   // 9: dc.cut.v1.ReadBlockReply
-	(*HasReply)(nil),         // 10: dc.cut.v1.HasReply
-	(*Record)(nil),           // 11: dc.cut.v1.Record
-	(*SetLastRequest)(nil),   // 12: dc.cut.v1.SetLastRequest
-	(*LastRequest)(nil),      // 13: dc.cut.v1.LastRequest
-	(*LastReply)(nil),        // 14: dc.cut.v1.LastReply
-	(*CutRequest)(nil),       // 15: dc.cut.v1.CutRequest
-	(*OpenReply)(nil),        // 16: dc.cut.v1.OpenReply
-	(*ResumeRequest)(nil),    // 17: dc.cut.v1.ResumeRequest
-	(*ResumeReply)(nil),      // 18: dc.cut.v1.ResumeReply
-	(*HoldRequest)(nil),      // 19: dc.cut.v1.HoldRequest
-	(*HoldReply)(nil),        // 20: dc.cut.v1.HoldReply
-	(*RenewRequest)(nil),     // 21: dc.cut.v1.RenewRequest
-	(*RenewReply)(nil),       // 22: dc.cut.v1.RenewReply
-	nil,                      // 23: dc.cut.v1.ResumeReply.FailedEntry
-	(*dcpb.Header)(nil),      // 24: dc.v1.Header
+	(*ScanRequest)(nil),      // 10: dc.cut.v1.ScanRequest
+	(*FilesRequest)(nil),     // 11: dc.cut.v1.FilesRequest
+	(*File)(nil),             // 12: dc.cut.v1.File
+	(*FilesReply)(nil),       // 13: dc.cut.v1.FilesReply
+	(*HasReply)(nil),         // 14: dc.cut.v1.HasReply
+	(*Record)(nil),           // 15: dc.cut.v1.Record
+	(*SetLastRequest)(nil),   // 16: dc.cut.v1.SetLastRequest
+	(*LastRequest)(nil),      // 17: dc.cut.v1.LastRequest
+	(*LastReply)(nil),        // 18: dc.cut.v1.LastReply
+	(*CutRequest)(nil),       // 19: dc.cut.v1.CutRequest
+	(*OpenReply)(nil),        // 20: dc.cut.v1.OpenReply
+	(*ResumeRequest)(nil),    // 21: dc.cut.v1.ResumeRequest
+	(*ResumeReply)(nil),      // 22: dc.cut.v1.ResumeReply
+	(*HoldRequest)(nil),      // 23: dc.cut.v1.HoldRequest
+	(*HoldReply)(nil),        // 24: dc.cut.v1.HoldReply
+	(*RenewRequest)(nil),     // 25: dc.cut.v1.RenewRequest
+	(*RenewReply)(nil),       // 26: dc.cut.v1.RenewReply
+	nil,                      // 27: dc.cut.v1.ResumeReply.FailedEntry
+	(*dcpb.Header)(nil),      // 28: dc.v1.Header
 }
 var file_cut_proto_depIdxs = []int32{
 	3,  // 0: dc.cut.v1.Cut.groups:type_name -> dc.cut.v1.Group
-	24, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
+	28, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
 	6,  // 2: dc.cut.v1.BlocksReply.blocks:type_name -> dc.cut.v1.Block
-	24, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
+	28, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
 	6,  // 4: dc.cut.v1.ReadBlockRequest.block:type_name -> dc.cut.v1.Block
-	24, // 5: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
-	11, // 6: dc.cut.v1.SetLastRequest.record:type_name -> dc.cut.v1.Record
-	24, // 7: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
-	11, // 8: dc.cut.v1.LastReply.record:type_name -> dc.cut.v1.Record
-	24, // 9: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
-	24, // 10: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
-	3,  // 11: dc.cut.v1.ResumeReply.marked:type_name -> dc.cut.v1.Group
-	23, // 12: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
-	3,  // 13: dc.cut.v1.ResumeReply.listed:type_name -> dc.cut.v1.Group
-	24, // 14: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
-	3,  // 15: dc.cut.v1.HoldRequest.groups:type_name -> dc.cut.v1.Group
-	24, // 16: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
-	1,  // 17: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
-	4,  // 18: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 19: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
-	8,  // 20: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
-	12, // 21: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	13, // 22: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
-	15, // 23: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
-	15, // 24: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
-	17, // 25: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
-	19, // 26: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
-	21, // 27: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
-	4,  // 28: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 29: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
-	8,  // 30: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
-	15, // 31: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
-	12, // 32: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	13, // 33: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
-	2,  // 34: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
-	5,  // 35: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 36: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
-	9,  // 37: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
-	14, // 38: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
-	14, // 39: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
-	16, // 40: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
-	0,  // 41: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
-	18, // 42: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
-	20, // 43: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
-	22, // 44: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
-	5,  // 45: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 46: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
-	10, // 47: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
-	0,  // 48: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
-	14, // 49: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
-	14, // 50: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
-	34, // [34:51] is the sub-list for method output_type
-	17, // [17:34] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	28, // 5: dc.cut.v1.ScanRequest.header:type_name -> dc.v1.Header
+	28, // 6: dc.cut.v1.FilesRequest.header:type_name -> dc.v1.Header
+	12, // 7: dc.cut.v1.FilesReply.files:type_name -> dc.cut.v1.File
+	28, // 8: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
+	15, // 9: dc.cut.v1.SetLastRequest.record:type_name -> dc.cut.v1.Record
+	28, // 10: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
+	15, // 11: dc.cut.v1.LastReply.record:type_name -> dc.cut.v1.Record
+	28, // 12: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
+	28, // 13: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
+	3,  // 14: dc.cut.v1.ResumeReply.marked:type_name -> dc.cut.v1.Group
+	27, // 15: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
+	3,  // 16: dc.cut.v1.ResumeReply.listed:type_name -> dc.cut.v1.Group
+	28, // 17: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
+	3,  // 18: dc.cut.v1.HoldRequest.groups:type_name -> dc.cut.v1.Group
+	28, // 19: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
+	1,  // 20: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
+	4,  // 21: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 22: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
+	8,  // 23: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
+	11, // 24: dc.cut.v1.Backup.Files:input_type -> dc.cut.v1.FilesRequest
+	16, // 25: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 26: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
+	19, // 27: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
+	19, // 28: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
+	21, // 29: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
+	23, // 30: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
+	25, // 31: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
+	4,  // 32: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 33: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
+	10, // 34: dc.cut.v1.Member.Scan:input_type -> dc.cut.v1.ScanRequest
+	8,  // 35: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
+	19, // 36: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
+	16, // 37: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 38: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
+	2,  // 39: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
+	5,  // 40: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 41: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
+	9,  // 42: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
+	13, // 43: dc.cut.v1.Backup.Files:output_type -> dc.cut.v1.FilesReply
+	18, // 44: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 45: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
+	20, // 46: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
+	0,  // 47: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
+	22, // 48: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
+	24, // 49: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
+	26, // 50: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
+	5,  // 51: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 52: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
+	5,  // 53: dc.cut.v1.Member.Scan:output_type -> dc.cut.v1.RowsReply
+	14, // 54: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
+	0,  // 55: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
+	18, // 56: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 57: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
+	39, // [39:58] is the sub-list for method output_type
+	20, // [20:39] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_cut_proto_init() }
@@ -1589,7 +1895,7 @@ func file_cut_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cut_proto_rawDesc), len(file_cut_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -25,6 +25,7 @@ const (
 	Backup_Rows_FullMethodName      = "/dc.cut.v1.Backup/Rows"
 	Backup_Blocks_FullMethodName    = "/dc.cut.v1.Backup/Blocks"
 	Backup_ReadBlock_FullMethodName = "/dc.cut.v1.Backup/ReadBlock"
+	Backup_Files_FullMethodName     = "/dc.cut.v1.Backup/Files"
 	Backup_SetLast_FullMethodName   = "/dc.cut.v1.Backup/SetLast"
 	Backup_Last_FullMethodName      = "/dc.cut.v1.Backup/Last"
 )
@@ -40,6 +41,8 @@ type BackupClient interface {
 	Rows(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*RowsReply, error)
 	Blocks(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*BlocksReply, error)
 	ReadBlock(ctx context.Context, in *ReadBlockRequest, opts ...grpc.CallOption) (*ReadBlockReply, error)
+	// Files names the files of the cut that have bytes in some blocks.
+	Files(ctx context.Context, in *FilesRequest, opts ...grpc.CallOption) (*FilesReply, error)
 	SetLast(ctx context.Context, in *SetLastRequest, opts ...grpc.CallOption) (*LastReply, error)
 	Last(ctx context.Context, in *LastRequest, opts ...grpc.CallOption) (*LastReply, error)
 }
@@ -95,6 +98,16 @@ func (c *backupClient) ReadBlock(ctx context.Context, in *ReadBlockRequest, opts
 	return out, nil
 }
 
+func (c *backupClient) Files(ctx context.Context, in *FilesRequest, opts ...grpc.CallOption) (*FilesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FilesReply)
+	err := c.cc.Invoke(ctx, Backup_Files_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupClient) SetLast(ctx context.Context, in *SetLastRequest, opts ...grpc.CallOption) (*LastReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LastReply)
@@ -126,6 +139,8 @@ type BackupServer interface {
 	Rows(context.Context, *PageRequest) (*RowsReply, error)
 	Blocks(context.Context, *PageRequest) (*BlocksReply, error)
 	ReadBlock(context.Context, *ReadBlockRequest) (*ReadBlockReply, error)
+	// Files names the files of the cut that have bytes in some blocks.
+	Files(context.Context, *FilesRequest) (*FilesReply, error)
 	SetLast(context.Context, *SetLastRequest) (*LastReply, error)
 	Last(context.Context, *LastRequest) (*LastReply, error)
 	mustEmbedUnimplementedBackupServer()
@@ -149,6 +164,9 @@ func (UnimplementedBackupServer) Blocks(context.Context, *PageRequest) (*BlocksR
 }
 func (UnimplementedBackupServer) ReadBlock(context.Context, *ReadBlockRequest) (*ReadBlockReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadBlock not implemented")
+}
+func (UnimplementedBackupServer) Files(context.Context, *FilesRequest) (*FilesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Files not implemented")
 }
 func (UnimplementedBackupServer) SetLast(context.Context, *SetLastRequest) (*LastReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetLast not implemented")
@@ -238,6 +256,24 @@ func _Backup_ReadBlock_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backup_Files_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServer).Files(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backup_Files_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServer).Files(ctx, req.(*FilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backup_SetLast_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SetLastRequest)
 	if err := dec(in); err != nil {
@@ -294,6 +330,10 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Backup_ReadBlock_Handler,
 		},
 		{
+			MethodName: "Files",
+			Handler:    _Backup_Files_Handler,
+		},
+		{
 			MethodName: "SetLast",
 			Handler:    _Backup_SetLast_Handler,
 		},
@@ -321,6 +361,7 @@ const (
 	Member_Renew_FullMethodName   = "/dc.cut.v1.Member/Renew"
 	Member_Rows_FullMethodName    = "/dc.cut.v1.Member/Rows"
 	Member_Blocks_FullMethodName  = "/dc.cut.v1.Member/Blocks"
+	Member_Scan_FullMethodName    = "/dc.cut.v1.Member/Scan"
 	Member_Has_FullMethodName     = "/dc.cut.v1.Member/Has"
 	Member_Close_FullMethodName   = "/dc.cut.v1.Member/Close"
 	Member_SetLast_FullMethodName = "/dc.cut.v1.Member/SetLast"
@@ -345,6 +386,8 @@ type MemberClient interface {
 	// Rows answers with one page. It is a stream so that it does not hold up small calls.
 	Rows(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RowsReply], error)
 	Blocks(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*BlocksReply, error)
+	// Scan reads whole rows of a span, as a state machine does.
+	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*RowsReply, error)
 	// Has tells whether the node stores a block.
 	Has(ctx context.Context, in *ReadBlockRequest, opts ...grpc.CallOption) (*HasReply, error)
 	Close(ctx context.Context, in *CutRequest, opts ...grpc.CallOption) (*Empty, error)
@@ -439,6 +482,16 @@ func (c *memberClient) Blocks(ctx context.Context, in *PageRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *memberClient) Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*RowsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RowsReply)
+	err := c.cc.Invoke(ctx, Member_Scan_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) Has(ctx context.Context, in *ReadBlockRequest, opts ...grpc.CallOption) (*HasReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HasReply)
@@ -497,6 +550,8 @@ type MemberServer interface {
 	// Rows answers with one page. It is a stream so that it does not hold up small calls.
 	Rows(*PageRequest, grpc.ServerStreamingServer[RowsReply]) error
 	Blocks(context.Context, *PageRequest) (*BlocksReply, error)
+	// Scan reads whole rows of a span, as a state machine does.
+	Scan(context.Context, *ScanRequest) (*RowsReply, error)
 	// Has tells whether the node stores a block.
 	Has(context.Context, *ReadBlockRequest) (*HasReply, error)
 	Close(context.Context, *CutRequest) (*Empty, error)
@@ -532,6 +587,9 @@ func (UnimplementedMemberServer) Rows(*PageRequest, grpc.ServerStreamingServer[R
 }
 func (UnimplementedMemberServer) Blocks(context.Context, *PageRequest) (*BlocksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Blocks not implemented")
+}
+func (UnimplementedMemberServer) Scan(context.Context, *ScanRequest) (*RowsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Scan not implemented")
 }
 func (UnimplementedMemberServer) Has(context.Context, *ReadBlockRequest) (*HasReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Has not implemented")
@@ -685,6 +743,24 @@ func _Member_Blocks_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_Scan_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ScanRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).Scan(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_Scan_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).Scan(ctx, req.(*ScanRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_Has_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadBlockRequest)
 	if err := dec(in); err != nil {
@@ -787,6 +863,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Blocks",
 			Handler:    _Member_Blocks_Handler,
+		},
+		{
+			MethodName: "Scan",
+			Handler:    _Member_Scan_Handler,
 		},
 		{
 			MethodName: "Has",

@@ -162,6 +162,9 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 			nodes = append(nodes, others...)
 			err = c.readCopy(ctx, id, nodes, content)
 		}
+		if up := c.onlyUp(nodes); req.Block.Optional && complete && dc.KindOf(err) == dc.Unavailable && len(up) > 0 {
+			err = c.readCopy(ctx, id, up, content) // these copies may be damaged, and the good ones on nodes that are down
+		}
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
 	lost := dc.KindOf(err) == dc.NotFound || dc.KindOf(err) == dc.Corrupt
@@ -177,11 +180,20 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 
 // outOfReach tells that the nodes which had a block at the cut are down, and that no other has it.
 func (c *Coordinator) outOfReach(ctx context.Context, req *cutpb.ReadBlockRequest, nodes []dc.NodeID) bool {
-	if slices.ContainsFunc(c.upMembers(), func(m tree.Member) bool { return slices.Contains(nodes, m.ID) }) {
+	if len(c.onlyUp(nodes)) > 0 {
 		return false
 	}
 	others, complete := c.findCopies(ctx, req, nodes)
 	return complete && len(others) == 0
+}
+
+func (c *Coordinator) onlyUp(nodes []dc.NodeID) (up []dc.NodeID) {
+	for _, m := range c.upMembers() {
+		if slices.Contains(nodes, m.ID) {
+			up = append(up, m.ID)
+		}
+	}
+	return up
 }
 
 func (c *Coordinator) readCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) error {
