@@ -29,7 +29,8 @@ const (
 type trashState struct {
 	wanted  atomic.Int64 // when a writer last found the disks full
 	emptied atomic.Int64 // when entries were last deleted to make room
-	futile  atomic.Bool  // the last look found no entry whose deletion would make any
+	// futile is term.applied as of the last look that found no entry whose deletion would make room.
+	futile atomic.Uint64
 }
 
 // A trashKeeper empties the trashes of a group for one term.

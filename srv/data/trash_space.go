@@ -44,11 +44,10 @@ type trashRound struct {
 
 // makeRoom deletes the group's oldest entries if the disks are full. Each round in a row deletes four times as much.
 func (k *trashKeeper) makeRoom(ctx context.Context) error {
-	state, began := &k.t.trash, time.Now()
+	state, began, applied := &k.t.trash, time.Now(), k.t.applied.Load()
 	if k.t.care == nil || k.t.sparing() || began.Before(k.round.restUntil) {
 		return nil
 	}
-	state.futile.Store(false)
 	if wait, err := k.awaitsRound(); wait || err != nil {
 		return err
 	}
@@ -62,7 +61,9 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 	entries, err := k.oldestOfSize(ctx, size)
 	if len(entries) == 0 {
 		k.round.restUntil = time.Now().Add(max(roundRest, trashRest*time.Since(began)))
-		state.futile.Store(err == nil)
+		if err == nil {
+			state.futile.Store(applied)
+		}
 		return err
 	}
 	k.s.cfg.Log.Warn("the disks are full: deleting the oldest entries of the trash early",
@@ -262,7 +263,7 @@ func (s *Service) wantRoom(g dc.GroupID, rd storage.Reader) bool {
 	t.trash.wanted.Store(time.Now().UnixNano())
 	for _, trash := range data.Trashes(rd) {
 		for range data.Entries(rd, trash, "") {
-			return !t.trash.futile.Load()
+			return t.trash.futile.Load() != t.applied.Load() || lately(file.TrashWait, t.trash.emptied.Load())
 		}
 	}
 	return lately(file.TrashWait, t.trash.emptied.Load())
