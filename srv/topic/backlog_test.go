@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 )
 
 const hotMessages, busyMessages = dc.MaxTopicInFlight + 300, 1000
@@ -58,5 +59,37 @@ func TestASeekForgetsBacklogs(t *testing.T) {
 		w.equal(string(w.next().Message.Value), "small=0")
 		w.ok(w.Seek(w.t.Context(), w.d, "g", []client.TopicCursor{{Offset: hotMessages - 1}}))
 		w.equal(words(w.drain()), fmt.Sprintf("hot=%d small=0", hotMessages-1))
+	})
+}
+
+func TestABacklogWithAPriorityHoldsUpNoOtherKey(t *testing.T) {
+	inWorld(t, 1, func(w *world) {
+		w.publishKeys(2*hotMessages, "hot!")
+		w.publish("other!=0 small=0")
+		got := []message.Message{w.next().Message, w.next().Message, w.next().Message}
+		w.equal(words(got), "hot!=0 other!=0 small=0")
+	})
+}
+
+func TestManyBacklogsAreDeliveredWholeAndInOrder(t *testing.T) {
+	inWorld(t, 1, func(w *world) {
+		const keys, each = 100, dc.MaxTopicInFlight/100 + 150
+		var names []string
+		for key := range keys {
+			names = append(names, fmt.Sprint("k", key))
+		}
+		w.publishKeys(each, names...)
+		held := w.take(dc.MaxTopicTake)
+		w.equal([]any{len(held), len(w.take(1))}, []any{keys, 0}) // the second take finds the backlogs
+		w.settle(client.TopicNack, 0, held...)
+		next := map[string]int{}
+		all := w.drain()
+		for _, m := range all {
+			if key := string(m.Key); string(m.Value) != fmt.Sprint(key, "=", next[key]) {
+				t.Fatalf("got %s, want number %d", m.Value, next[key])
+			}
+			next[string(m.Key)]++
+		}
+		w.equal([]any{len(all), w.group().Total.Lag}, []any{keys * each, uint64(0)})
 	})
 }

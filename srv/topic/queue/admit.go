@@ -95,7 +95,7 @@ func (p *partition) advance(next uint64) {
 // scout goes ahead of the cursor for messages with a priority.
 func (r *Round) scout(p *partition) {
 	more := func() bool { return r.q.flights.total < 2*dc.MaxTopicInFlight && !r.Full() && r.err == nil }
-	for c := p.cursor; more(); {
+	for c := p.cursor; more() && !hasUrgentBacklog(c); {
 		from := max(c.Scout, c.Next)
 		rec := p.NextUrgent(r.rd, from)
 		if rec == nil {

@@ -14,12 +14,8 @@ import (
 // The cursor then leaves further messages of that key in the log, as a backlog with an offset of its own, and goes on
 // to other keys (docs/design/topics.md#consumer-groups).
 
-const (
-	// keyFlights is how many flights a key gets while the queue is full.
-	keyFlights = 64
-	// spareFlights is the room beyond dc.MaxTopicInFlight for other keys. It bounds the number of backlogs too.
-	spareFlights = dc.MaxTopicInFlight / 2
-)
+// keyFlights is how many flights a key gets while the queue is full.
+const keyFlights = 64
 
 func (q *Queue) depth(key uint64) int {
 	if f := q.youngest[key]; f != nil {
@@ -28,23 +24,33 @@ func (q *Queue) depth(key uint64) int {
 	return 0
 }
 
-// hasRoom tells whether the cursors may go on.
+// hasRoom tells whether the cursors may go on. They pass a full queue only if nothing can be delivered from it.
 func (r *Round) hasRoom() bool {
 	q := r.q
 	return q.flights.total < dc.MaxTopicInFlight ||
-		r.Backlogs && q.flights.total-q.deep < dc.MaxTopicInFlight && q.flights.total < dc.MaxTopicInFlight+spareFlights
+		r.Backlogs && q.Ready() == 0 && q.flights.total-q.deep < dc.MaxTopicInFlight
+}
+
+func findBacklog(c *command.TopicCursor, key uint64) (i int, found bool) {
+	return slices.BinarySearchFunc(c.Backlogs, key, func(b *command.TopicBacklog, key uint64) int {
+		return cmp.Compare(b.Key, key)
+	})
+}
+
+// hasUrgentBacklog tells whether a backlog has a priority. The scout would overtake it.
+func hasUrgentBacklog(c *command.TopicCursor) bool {
+	const priorityBits = 0b11110 // see keyOf
+	return slices.ContainsFunc(c.Backlogs, func(b *command.TopicBacklog) bool { return b.Key&priorityBits != 0 })
 }
 
 // leaveInBacklog reports whether the message at the cursor joins or begins a backlog.
 func (r *Round) leaveInBacklog(c *command.TopicCursor, m *message.Message) bool {
 	mayBegin := r.Backlogs && r.q.flights.total >= dc.MaxTopicInFlight
-	if m.Priority > 0 || len(m.Key) == 0 || len(c.Backlogs) == 0 && !mayBegin {
+	if len(m.Key) == 0 || len(c.Backlogs) == 0 && !mayBegin {
 		return false
 	}
 	key := keyOf(c.Partition, m)
-	i, found := slices.BinarySearchFunc(c.Backlogs, key, func(b *command.TopicBacklog, key uint64) int {
-		return cmp.Compare(b.Key, key)
-	})
+	i, found := findBacklog(c, key)
 	if !found {
 		if !mayBegin || r.q.depth(key) < keyFlights {
 			return false
@@ -57,35 +63,53 @@ func (r *Round) leaveInBacklog(c *command.TopicCursor, m *message.Message) bool 
 
 // refillAll makes flights for the keys with a backlog that are running out of them, and ends the empty backlogs.
 func (r *Round) refillAll() {
-	for i := 0; i < len(r.q.progress.Cursors); i++ {
-		c := r.q.progress.Cursors[i]
-		c.Backlogs = slices.DeleteFunc(c.Backlogs, func(b *command.TopicBacklog) bool {
-			if r.q.depth(b.Key) < keyFlights/2 && !r.Full() {
-				r.refill(r.partition(c.Partition), b)
+	for _, c := range r.q.progress.Cursors {
+		for len(c.Backlogs) > 0 && !r.Full() && r.err == nil {
+			var first *command.TopicBacklog
+			for _, b := range c.Backlogs {
+				if r.q.depth(b.Key) < keyFlights/2 && (first == nil || b.Next < first.Next) {
+					first = b
+				}
 			}
-			return b.Count == 0
-		})
+			if first == nil {
+				break
+			}
+			r.refill(r.partition(c.Partition), first)
+			c.Backlogs = slices.DeleteFunc(c.Backlogs, func(b *command.TopicBacklog) bool { return b.Count == 0 })
+		}
 	}
 }
 
-func (r *Round) refill(p *partition, b *command.TopicBacklog) {
-	more := func() bool { return b.Count > 0 && r.q.depth(b.Key) < keyFlights && r.err == nil }
-	for rec := range p.Records(r.rd, topic.AtOffset(max(b.Next, p.First))) {
-		r.open(rec, max(b.Next, p.First), func(m *message.Message) bool {
-			if m.Offset < p.cursor.Next && keyOf(p.cursor.Partition, m) == b.Key {
-				r.board(p, m)
-				b.Count--
+// refill reads the log from a backlog's offset until that key has enough flights. The backlogs that start on the way
+// get theirs too, so that keys which are consumed at one pace share the reading.
+func (r *Round) refill(p *partition, first *command.TopicBacklog) {
+	c, start := p.cursor, first.Next
+	from, at := max(start, p.First), start
+	full := map[*command.TopicBacklog]bool{}
+	more := func() bool { return first.Count > 0 && !full[first] && !r.Full() && r.err == nil }
+	for rec := range p.Records(r.rd, topic.AtOffset(from)) {
+		r.open(rec, from, func(m *message.Message) bool {
+			if at = min(m.Offset+1, c.Next); m.Offset >= c.Next {
+				return false
 			}
-			b.Next = m.Offset + 1
-			return b.Next < p.cursor.Next && more()
+			if i, found := findBacklog(c, keyOf(c.Partition, m)); found {
+				if b := c.Backlogs[i]; start <= b.Next && b.Next <= m.Offset && !full[b] {
+					r.board(p, m)
+					b.Count, b.Next, full[b] = b.Count-1, at, r.q.depth(b.Key) >= keyFlights
+				}
+			}
+			return first.Count > 0 && !full[first]
 		})
-		if b.Next >= p.cursor.Next {
+		if at == c.Next || !more() {
 			break
 		}
-		if !more() || r.Full() {
-			return
+	}
+	if more() { // retention or a compaction has removed the rest
+		r.q.progress.Expired, first.Count = r.q.progress.Expired+first.Count, 0
+	}
+	for _, b := range c.Backlogs {
+		if start <= b.Next && !full[b] {
+			b.Next = max(b.Next, at)
 		}
 	}
-	r.q.progress.Expired += b.Count // retention or a compaction has removed them
-	b.Count = 0
 }
