@@ -7,6 +7,8 @@ import (
 	"io"
 	"regexp"
 	"strings"
+
+	"missingos/srv/dc/strict"
 )
 
 var bzip2Start = regexp.MustCompile(`^BZh[1-9]1AY&SY`)
@@ -20,7 +22,8 @@ func gunzipped(input io.Reader) (io.Reader, error) {
 	var tool string
 	switch {
 	case starts("\x1f\x8b"):
-		return gzip.NewReader(r)
+		text, err := gzip.NewReader(r)
+		return &wholeLines{text: bufio.NewReaderSize(text, strict.MaxLineBytes)}, err
 	case starts("PK\x03\x04"):
 		tool = "unzip -p; save a spreadsheet as CSV"
 	case starts("\x28\xb5\x2f\xfd"):
@@ -33,4 +36,31 @@ func gunzipped(input io.Reader) (io.Reader, error) {
 		return r, nil
 	}
 	return nil, fmt.Errorf("the input is compressed, and only gzip is read; unpack it with %s", tool)
+}
+
+// wholeLines leaves out the part of a line that a damaged file ends with, which would be loaded as a shorter value.
+type wholeLines struct {
+	text *bufio.Reader
+	line []byte // what is left of it
+	err  error
+}
+
+func (w *wholeLines) Read(p []byte) (n int, _ error) {
+	for n < len(p) && (len(w.line) > 0 || w.err == nil) {
+		if len(w.line) == 0 {
+			switch w.line, w.err = w.text.ReadSlice('\n'); w.err {
+			case nil, io.EOF:
+			case bufio.ErrBufferFull:
+				w.err = nil
+			default:
+				w.line, w.err = nil, fmt.Errorf("the gzip file is damaged or cut short: %w", w.err)
+			}
+		}
+		copied := copy(p[n:], w.line)
+		w.line, n = w.line[copied:], n+copied
+	}
+	if n > 0 {
+		return n, nil
+	}
+	return 0, w.err
 }
