@@ -19,7 +19,10 @@ import (
 // the index leaves out (docs/design/unique.md).
 
 // temporaryName matches the names that sed, rsync, mktemp(1) and libraries give to mkstemp(3).
-var temporaryName = regexp.MustCompile(`^sed[[:alnum:]]{6}$|^\.|^tmp[.[:word:]]{8,}|\.tmp`)
+var temporaryName = regexp.MustCompile(`^sed[[:alnum:]]{6}$|^\.|^tmp[.[:word:]]{8,}|\.tmp\b`)
+
+// backupSuffix matches what editors append to the name of a backup.
+var backupSuffix = regexp.MustCompile(`(?i)^(~|\.(~[0-9]+~|bak|bk|backup|old|orig|prev|save?|tmp))$`)
 
 // isTemporary tells whether a row looks as mkstemp(3) leaves it.
 func isTemporary(key string, mode uint32, size int64) bool {
@@ -38,8 +41,11 @@ func (v *value) putEdited(ctx context.Context, p client.KVPut) (client.KVRow, er
 	case kind == dc.Exists && v.temporary:
 		p.Temporary = true
 		r, err = v.putWhileLocked(ctx, p)
-	case kind == dc.Exists && v.open.backups.leaveOut(ctx, v.store, v.table, v.path):
-		r, err = v.putWhileLocked(ctx, p)
+	case kind == dc.Exists:
+		v.open.backups.without(ctx, v.store, v.table, v.path, func() error {
+			r, err = v.putWhileLocked(ctx, p)
+			return err
+		})
 	}
 	if !p.Undo && dc.KindOf(err) != dc.Conflict {
 		v.open.backups.noteWrite(v.locks.row, err)
@@ -50,8 +56,11 @@ func (v *value) putEdited(ctx context.Context, p client.KVPut) (client.KVRow, er
 // rename is rename(2) within a table.
 func (d *dir) rename(ctx context.Context, from, to string, noReplace bool) error {
 	err := d.store.Rename(ctx, d.table, from, to, noReplace)
-	if dc.KindOf(err) == dc.Exists && d.open.backups.leaveOut(ctx, d.store, d.table, to) {
-		err = d.store.Rename(ctx, d.table, from, to, noReplace)
+	if dc.KindOf(err) == dc.Exists {
+		d.open.backups.without(ctx, d.store, d.table, to, func() error {
+			err = d.store.Rename(ctx, d.table, from, to, noReplace)
+			return err
+		})
 	}
 	if d.open.backups.noteWrite(rowID{d.table.ID, to}, err); err == nil {
 		d.open.backups.noteRename(ctx, d.table.ID, from, to)
@@ -112,17 +121,25 @@ func (b *backups) noteWrite(original rowID, err error) {
 	}
 }
 
-// leaveOut makes the caller's backup of a row temporary, and reports whether there was one.
-func (b *backups) leaveOut(ctx context.Context, s Store, t client.Descriptor, original string) bool {
+// without makes the caller's backup of a row temporary, if there is one, and calls write. If that fails, the backup is
+// the only copy, and goes back into the indexes.
+func (b *backups) without(ctx context.Context, s Store, t client.Descriptor, original string, write func() error) {
 	b.mu.Lock()
 	x := b.recentLocked(rowID{t.ID, original})
 	b.mu.Unlock()
-	if who, _ := dc.PrincipalOf(ctx); x == nil || x.uid != who.UID {
-		return false
+	if who, _ := dc.PrincipalOf(ctx); x == nil || x.uid != who.UID || !backupSuffix.MatchString(x.key[len(original):]) {
+		return
 	}
-	mark := client.KVPut{How: client.KVAppend, MustExist: true, Temporary: true}
-	_, err := s.Put(client.WithReplacement(ctx, nil), t, x.key, mark)
-	return err == nil
+	mark := func(temporary bool) error {
+		p := client.KVPut{How: client.KVAppend, MustExist: true, Temporary: temporary}
+		_, err := s.Put(client.WithReplacement(ctx, nil), t, x.key, p)
+		return err
+	}
+	if mark(true) == nil && write() != nil {
+		if err := mark(false); err != nil {
+			synth.Report(ctx, dc.Wrap(err, "put a backup back into the unique indexes", ""))
+		}
+	}
 }
 
 // onlyCopy returns the original name of a backup that the calling process has made, if its write of that name was

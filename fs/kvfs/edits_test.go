@@ -36,7 +36,8 @@ func TestACopyIsStillADuplicate(t *testing.T) {
 	dir, _ := mount(t)
 	expect(t, dir, `mkdir t; cd t; echo index mail json:.mail unique > .dc/ctl; echo '{"mail":"ada"}' > u1
 		for name in u2 u1.bak u1.tmp sedABCDEF; do cp u1 $name 2> /dev/null; done
-		(umask 077; cp u1 private 2> /dev/null); mv u1 u3; cp u3 u1 2> /dev/null; ls -A`, "u3")
+		(umask 077; cp u1 private; cat u1 > sedgewick) 2> /dev/null; mv u1 u1.smith; cp u1.smith u1 2> /dev/null; ls -A
+		echo '{"mail":"bob"}' > u2; sed -i.bak s/bob/ada/ u2 2> /dev/null; ls .dc/index/mail/bob`, "u1.smith\nu2.bak")
 }
 
 func TestASlowWriterKeepsItsUniqueValue(t *testing.T) {

@@ -47,7 +47,7 @@ func (f *row) newHandle(flags uint32) *handle {
 func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (synth.Node, synth.Handle, error) {
 	f := &row{store: d.store, open: d.open, table: d.table, path: path}
 	h := f.newHandle(flags)
-	h.value.temporary = isTemporary(path, mode, 0)
+	h.value.temporary = flags&unix.O_EXCL != 0 && isTemporary(path, mode, 0)
 	var err error
 	h.Handle, err = d.open.values.Create(ctx, f.Key(), h.value, flags,
 		func(ctx context.Context) (valuefile.Version, bool, error) {

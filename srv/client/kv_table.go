@@ -112,6 +112,10 @@ func (k *KV) bringHome(ctx context.Context, t Descriptor) error {
 			err = k.Move(ctx, t, g.Start, t.Group)
 		}
 	}
+	if errors.Is(err, dc.Again) && st.Safeguards.Trash > 0 {
+		return dc.Errorf(dc.Again, "kv.drop", t.Name,
+			"its ranges are being moved into one group, to go to the trash with their removed rows: repeat rmdir")
+	}
 	if errors.Is(err, dc.Again) {
 		return dc.Errorf(dc.Again, "kv.drop", t.Name,
 			"its ranges are being moved into one group to check that it is empty: repeat rmdir, or `echo drop > "+

@@ -136,3 +136,13 @@ func TestATemporaryRowIsCheckedWhenItIsRenamed(t *testing.T) {
 		}
 	})
 }
+
+func TestAReservationEndsWhenItsRowMoves(t *testing.T) {
+	inThreeRanges(t, 3, func(s spread) {
+		s.must(s.CreateIndex(s.ctx, s.table, uniqueN), s.Split(s.ctx, s.table, "c"), s.put("a", withN("1")))
+		s.must(failure(s.Put(s.ctx, s.table, "a", client.KVPut{Data: []byte("{"), Reserve: true})))
+		s.must(s.Move(s.ctx, s.table, "", home+1))
+		time.Sleep(time.Minute)
+		s.must(s.put("a", withN("1")))
+	})
+}

@@ -104,6 +104,7 @@ func (m *modeCheck) put(c *command.KVPut) error {
 		c.MustExist = c.MustExist || !m.who.May(dir, dc.MayWrite) // it may be removed before the put is applied
 		return nil
 	case c.Exclusive || c.How == command.KVHow_KV_HOW_TOUCH: // these change no row that is there
+		c.Release = false
 		return m.create(c.Key, dir)
 	}
 	return m.who.Refuse(m.op, string(c.Key), *row, dc.MayWrite)

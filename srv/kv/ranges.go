@@ -190,7 +190,10 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 // Drop ends a table.
 func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
 	c := &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty, Remover: s.removerOf(r.Header, r.Table, r.Remover)}
-	return s.changeTable(ctx, "kv.drop", r.Header, r.Table, c)
+	if c.Remover == 0 {
+		return s.changeTable(ctx, "kv.drop", r.Header, r.Table, c)
+	}
+	return s.dropForRemover(ctx, r.Header, c)
 }
 
 // changeTable is change at a table's home, and returns when all its groups know.

@@ -20,10 +20,27 @@ func (s *Service) removerOf(h *dcpb.Header, table, remover uint64) uint64 {
 	if err != nil {
 		return remover
 	}
-	if record, err := localRecord(r, table); err == nil && !record.Safeguards.UsesTrash() {
+	if record, err := localRecord(r, table); err == nil && record.Safeguards.GetTrashMs() == 0 {
 		return 0
 	}
 	return remover
+}
+
+// dropForRemover is changeTable for a drop that may only note its remover.
+func (s *Service) dropForRemover(ctx context.Context, h *dcpb.Header, c *command.KVDrop) (*dcpb.KVChangeReply, error) {
+	const op = "kv.drop"
+	res, err := s.request(ctx, op, h, c)
+	if err != nil {
+		return nil, err
+	}
+	if res.More {
+		return nil, dc.Errorf(dc.WrongEpoch, op, "", "some of the table's ranges are in other groups")
+	}
+	home, _, err := s.admit(op, h)
+	if err != nil {
+		return nil, err
+	}
+	return &dcpb.KVChangeReply{}, s.announce(ctx, home, c.Table)
 }
 
 // stepRemoved proposes a step if one is due. The step's event schedules the next.
@@ -32,7 +49,7 @@ func (t *term) stepRemoved(ctx context.Context, table uint64) (againMs int64, _ 
 	if err != nil || record.Dropped {
 		return 0, err
 	}
-	if due := record.RemovedStepMs; due == 0 || due > t.r.Clock() && record.Restoring == 0 {
+	if due := record.RemovedStepMs; due == 0 || due > t.r.Clock() && !record.Restoring {
 		return due, nil
 	}
 	_, err = t.do(ctx, &command.KVRemovedStep{Table: table})
@@ -44,7 +61,7 @@ func awaitRestored(ctx context.Context, r replica.Replica, table uint64) {
 	ctx, cancel := withTimeToAnswer(ctx)
 	defer cancel()
 	for ctx.Err() == nil {
-		if record, err := localRecord(r, table); err != nil || record.Restoring == 0 {
+		if record, err := localRecord(r, table); err != nil || !record.Restoring {
 			return
 		}
 		pause(ctx, sweepPause)

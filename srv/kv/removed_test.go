@@ -50,3 +50,19 @@ func TestRemovedRowsAreForgottenInTime(t *testing.T) {
 		}
 	})
 }
+
+func TestRemovedRowsGoToTheTrashWhenAnotherProcessRepeatsTheRmdir(t *testing.T) {
+	inThreeRanges(t, 3, func(s spread) {
+		s.useTrash()
+		rm := client.WithRemover(s.ctx, 7)
+		s.must(s.put("z", "x"), s.Remove(rm, s.table, "z", false))
+		s.w.Groups[2].Resign()
+		if s.DropTable(rm, s.table, true) == nil {
+			s.Fatal("the table was dropped without one of its groups")
+		}
+		s.w.Groups[2].Lead()
+		if s.must(s.DropTable(s.ctx, s.table, true), s.endTrash(1, true)); s.get("z", 0) != "x" {
+			s.Error("the row is gone")
+		}
+	})
+}

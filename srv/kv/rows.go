@@ -318,7 +318,12 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 	if leading, _, err := s.admit("kv.load", r.Header); err == nil {
 		check := func(rd kv.Rows, t *kv.Table) error { return t.CheckLoadEntries(rd, c) }
 		if err := leading.Local(withTable("kv.load", r.Table, check)); dc.KindOf(err) == dc.TooLarge {
-			return nil, err
+			// Only the log knows whether an earlier attempt was applied, so it is given a load that must fail.
+			reply, failed := s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Pairs: []byte{0xff}})
+			if dc.KindOf(failed) == dc.Invalid {
+				return nil, err
+			}
+			return reply, failed
 		}
 	}
 	return s.change(ctx, "kv.load", r.Header, c)

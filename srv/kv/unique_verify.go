@@ -14,24 +14,30 @@ import (
 // verifyPoll is how often a table's home looks whether all groups have built a unique index.
 const verifyPoll = 100 * time.Millisecond
 
+// slowVerifyPoll is for when that waits for an operator.
+const slowVerifyPoll = 30 * time.Second
+
 // verifyUnique searches a new unique index for duplicates, at the table's home, and records the result.
 func (t *term) verifyUnique(ctx context.Context, table uint64) (againMs int64, err error) {
 	record := &command.KVTable{}
 	err = t.local(table, func(_ kv.Rows, open *kv.Table) { record = open.Record })
-	if record.Reverify {
+	if record.Reverify && t.cfg.Format013.Check() == nil {
 		return t.in(retryAfter), t.askToVerify(ctx, table, record.Home)
 	}
 	i := slices.IndexFunc(record.Indexes, kv.Unverified)
 	if err != nil || record.Home != 0 || i < 0 {
-		return 0, err
+		if record.Reverify { // until the upgrade is finalized
+			againMs = t.in(slowVerifyPoll)
+		}
+		return againMs, err
 	}
 	if ix := record.Indexes[i]; !kv.Building(ix) {
 		if err = t.verify(ctx, table, ix.Spec); errors.Is(err, dc.TooLarge) { // it cannot hold some row
 			_, err = t.do(ctx, &command.KVUniqueStep{Table: table, Index: ix.Spec.Id, Duplicates: new(true)})
 		}
 	}
-	if kv.IndexesOverQuota(record) && kv.Building(record.Indexes[i]) {
-		return t.in(retryAfter), nil
+	if errors.Is(err, dc.OverQuota) || kv.IndexesOverQuota(record) && kv.Building(record.Indexes[i]) {
+		return t.in(slowVerifyPoll), nil // the build has stopped
 	}
 	if errors.Is(err, dc.Busy) || errors.Is(err, dc.NotFound) { // a member is building it, or it was dropped
 		err = nil
@@ -41,9 +47,6 @@ func (t *term) verifyUnique(ctx context.Context, table uint64) (againMs int64, e
 
 // askToVerify has the home verify the unique indexes again after a recovery of this group. home is 0 at the home.
 func (t *term) askToVerify(ctx context.Context, table, home uint64) error {
-	if t.cfg.Format013.Check() != nil {
-		return nil
-	}
 	step := &command.KVUniqueStep{Table: table, Reverify: true}
 	if home != 0 {
 		if _, err := t.carry(ctx, home, step); err != nil {

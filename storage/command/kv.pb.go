@@ -1332,7 +1332,7 @@ func (x *KVRemoved) GetRow() []byte {
 	return nil
 }
 
-// KVRemovedStep goes through some KVRemoved records. It puts back those of KVTable.restoring, and deletes old ones.
+// KVRemovedStep goes through some KVRemoved records. It puts back those of KVTable.removers, and deletes old ones.
 type KVRemovedStep struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -4484,7 +4484,8 @@ type KVTable struct {
 	Kept           []*KVKeptValues        `protobuf:"bytes,111,rep,name=kept,proto3" json:"kept,omitempty"`
 	RemovedStepMs  int64                  `protobuf:"varint,130,opt,name=removed_step_ms,json=removedStepMs,proto3" json:"removed_step_ms,omitempty"` // when the next KVRemovedStep is due; 0: there is no KVRemoved
 	RemovedCursor  []byte                 `protobuf:"bytes,131,opt,name=removed_cursor,json=removedCursor,proto3" json:"removed_cursor,omitempty"`    // the last record that those steps have seen
-	Restoring      uint64                 `protobuf:"fixed64,132,opt,name=restoring,proto3" json:"restoring,omitempty"`                               // in the trash: the remover whose rows are being put back
+	Restoring      bool                   `protobuf:"varint,132,opt,name=restoring,proto3" json:"restoring,omitempty"`                                // in the trash: the rows of removers are being put back
+	Removers       []uint64               `protobuf:"fixed64,134,rep,packed,name=removers,proto3" json:"removers,omitempty"`                          // the last that have tried to drop the table
 	Reverify       bool                   `protobuf:"varint,133,opt,name=reverify,proto3" json:"reverify,omitempty"`                                  // the group has lost writes, so the home must search the unique indexes for duplicates again
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -4779,11 +4780,18 @@ func (x *KVTable) GetRemovedCursor() []byte {
 	return nil
 }
 
-func (x *KVTable) GetRestoring() uint64 {
+func (x *KVTable) GetRestoring() bool {
 	if x != nil {
 		return x.Restoring
 	}
-	return 0
+	return false
+}
+
+func (x *KVTable) GetRemovers() []uint64 {
+	if x != nil {
+		return x.Removers
+	}
+	return nil
 }
 
 func (x *KVTable) GetReverify() bool {
@@ -5384,7 +5392,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
 	"\aemptied\x18\f \x01(\bR\aemptied\x12\x1c\n" +
 	"\ttemporary\x18\r \x01(\bR\ttemporary\x12\x1c\n" +
-	"\treserving\x18\x0e \x01(\bR\treserving\"\xa6\t\n" +
+	"\treserving\x18\x0e \x01(\bR\treserving\"\xc3\t\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5430,7 +5438,8 @@ const file_kv_proto_rawDesc = "" +
 	"\x04kept\x18o \x03(\v2\x1b.dc.command.v1.KVKeptValuesR\x04kept\x12'\n" +
 	"\x0fremoved_step_ms\x18\x82\x01 \x01(\x03R\rremovedStepMs\x12&\n" +
 	"\x0eremoved_cursor\x18\x83\x01 \x01(\fR\rremovedCursor\x12\x1d\n" +
-	"\trestoring\x18\x84\x01 \x01(\x06R\trestoring\x12\x1b\n" +
+	"\trestoring\x18\x84\x01 \x01(\bR\trestoring\x12\x1b\n" +
+	"\bremovers\x18\x86\x01 \x03(\x06R\bremovers\x12\x1b\n" +
 	"\breverify\x18\x85\x01 \x01(\bR\breverify\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +

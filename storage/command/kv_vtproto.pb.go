@@ -4397,6 +4397,17 @@ func (m *KVTable) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Removers) > 0 {
+		for iNdEx := len(m.Removers) - 1; iNdEx >= 0; iNdEx-- {
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Removers[iNdEx]))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Removers)*8))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0xb2
+	}
 	if m.Reverify {
 		i--
 		if m.Reverify {
@@ -4409,13 +4420,17 @@ func (m *KVTable) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xa8
 	}
-	if m.Restoring != 0 {
-		i -= 8
-		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Restoring))
+	if m.Restoring {
+		i--
+		if m.Restoring {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
 		i--
 		dAtA[i] = 0x8
 		i--
-		dAtA[i] = 0xa1
+		dAtA[i] = 0xa0
 	}
 	if len(m.RemovedCursor) > 0 {
 		i -= len(m.RemovedCursor)
@@ -6873,11 +6888,14 @@ func (m *KVTable) SizeVT() (n int) {
 	if l > 0 {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	if m.Restoring != 0 {
-		n += 10
+	if m.Restoring {
+		n += 3
 	}
 	if m.Reverify {
 		n += 3
+	}
+	if len(m.Removers) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.Removers)*8)) + len(m.Removers)*8
 	}
 	n += len(m.unknownFields)
 	return n
@@ -17715,15 +17733,25 @@ func (m *KVTable) UnmarshalVT(dAtA []byte) error {
 			}
 			iNdEx = postIndex
 		case 132:
-			if wireType != 1 {
+			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Restoring", wireType)
 			}
-			m.Restoring = 0
-			if (iNdEx + 8) > l {
-				return io.ErrUnexpectedEOF
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
 			}
-			m.Restoring = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
-			iNdEx += 8
+			m.Restoring = bool(v != 0)
 		case 133:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Reverify", wireType)
@@ -17744,6 +17772,58 @@ func (m *KVTable) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Reverify = bool(v != 0)
+		case 134:
+			if wireType == 1 {
+				var v uint64
+				if (iNdEx + 8) > l {
+					return io.ErrUnexpectedEOF
+				}
+				v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+				iNdEx += 8
+				m.Removers = append(m.Removers, v)
+			} else if wireType == 2 {
+				var packedLen int
+				for shift := uint(0); ; shift += 7 {
+					if shift >= 64 {
+						return protohelpers.ErrIntOverflow
+					}
+					if iNdEx >= l {
+						return io.ErrUnexpectedEOF
+					}
+					b := dAtA[iNdEx]
+					iNdEx++
+					packedLen |= int(b&0x7F) << shift
+					if b < 0x80 {
+						break
+					}
+				}
+				if packedLen < 0 {
+					return protohelpers.ErrInvalidLength
+				}
+				postIndex := iNdEx + packedLen
+				if postIndex < 0 {
+					return protohelpers.ErrInvalidLength
+				}
+				if postIndex > l {
+					return io.ErrUnexpectedEOF
+				}
+				var elementCount int
+				elementCount = packedLen / 8
+				if elementCount != 0 && len(m.Removers) == 0 {
+					m.Removers = make([]uint64, 0, elementCount)
+				}
+				for iNdEx < postIndex {
+					var v uint64
+					if (iNdEx + 8) > l {
+						return io.ErrUnexpectedEOF
+					}
+					v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+					iNdEx += 8
+					m.Removers = append(m.Removers, v)
+				}
+			} else {
+				return fmt.Errorf("proto: wrong wireType = %d for field Removers", wireType)
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

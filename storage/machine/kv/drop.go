@@ -14,6 +14,7 @@ const sweepRows = 512 // removed by one command
 type Dropped struct{ Table uint64 }
 
 // drop sets a table's tombstone. Doing it again is fine. That it is empty only a group can tell that has all its ranges.
+// The result has More if the drop has only noted its remover, and must be repeated.
 func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 	const op = "kv.drop"
 	s, err := a.stage(op, c.Table)
@@ -21,7 +22,10 @@ func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
 		return &command.KVResult{}, nil
 	}
 	if c.OnlyIfEmpty {
-		if _, err := s.Part(op, nil); err != nil {
+		if _, err := s.Part(op, nil); err != nil && s.noteRemover(c.Remover) {
+			a.tx.Set(tableKey(c.Table), encode(s.Record))
+			return &command.KVResult{More: true}, nil
+		} else if err != nil {
 			return nil, err
 		}
 		if s.hasRows() {

@@ -3,6 +3,7 @@ package kv
 import (
 	"bytes"
 	"fmt"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -136,6 +137,9 @@ func (s *stage) release(m *command.KVMove, g *Range, counted *command.KVRange) {
 	s.renew(g)
 	s.voidVerdicts()
 	g.State, s.Record.Leaving = command.KVRange_RELEASED, false
+	s.Record.Kept = slices.DeleteFunc(s.Record.Kept, func(k *command.KVKeptValues) bool {
+		return k.PendingMs != 0 && g.Span().Has(s.Route(k.Key)) // the end of the reservation would not come here
+	})
 	s.Record.Rows -= uint64(counted.GetRows())
 	s.Record.Bytes -= uint64(counted.GetBytes())
 	if m.Revision, m.Oldest = s.state.Revision, s.Record.Oldest; s.Record.HistoryMs == 0 {

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
@@ -216,10 +217,7 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 	}
 	value, err := newValue(c, old.GetValue())
 	if err == nil && !(c.Undo && s.mayUndo()) {
-		err = s.checkQuota(op, c.Key, growth(c.Key, value, old))
-	}
-	if err == nil && !c.Undo {
-		err = s.checkIndexQuotaPut(op, c.Key, value, old)
+		err = cmp.Or(s.checkQuota(op, c.Key, growth(c.Key, value, old)), s.checkIndexQuotaPut(op, c.Key, value, old))
 	}
 	if err == nil && !c.Temporary {
 		err = s.checkUniquePut(op, c.Key, value, old)

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -21,7 +22,7 @@ func (s *stage) removedSpan() storage.Span { return keysUnder(retag(rowRemoved, 
 
 // keepRemoved records a row or directory that is being removed. It writes, so nothing may fail after it.
 func (s *stage) keepRemoved(c *command.KVRemove, old *command.KVRow) {
-	if c.Remover == 0 || old == nil || !s.Record.Safeguards.UsesTrash() {
+	if c.Remover == 0 || old == nil || s.Record.Safeguards.GetTrashMs() == 0 {
 		return
 	}
 	record := &command.KVRemoved{Remover: c.Remover, AtMs: s.tx.Clock(), Row: encode(old)}
@@ -40,15 +41,31 @@ func (s *stage) stepRemovedAt(atMs int64) {
 	s.tx.Emit(RemovedDue{s.id, atMs})
 }
 
+// maxRemovers is part of the format.
+const maxRemovers = 8
+
+// noteRemover adds a remover to the table's record, and reports whether it is new. Bringing the ranges of a large table
+// home can outlast its rmdir, which another process then repeats.
+func (s *stage) noteRemover(remover uint64) bool {
+	t := s.Record
+	if remover == 0 || slices.Contains(t.Removers, remover) {
+		return false
+	}
+	t.Removers = append(t.Removers[max(0, len(t.Removers)-maxRemovers+1):], remover)
+	return true
+}
+
 // beginRestoring is a part of the drop of an empty table, all of whose ranges are here. The caller stores the record.
 func (s *stage) beginRestoring(c *command.KVDrop) error {
-	if c.Remover == 0 || !c.OnlyIfEmpty || s.Record.RemovedStepMs == 0 {
+	t := s.Record
+	if s.noteRemover(c.Remover); len(t.Removers) == 0 || !c.OnlyIfEmpty || t.RemovedStepMs == 0 {
+		t.Removers = nil
 		return nil
 	}
-	if s.Record.Leaving {
+	if t.Leaving {
 		return dc.Errorf(dc.WrongEpoch, "kv.drop", "", "a range of the table is being moved")
 	}
-	s.Record.Restoring, s.Record.RemovedCursor = c.Remover, nil
+	t.Restoring, t.RemovedCursor = true, nil
 	s.stepRemovedAt(s.tx.Clock())
 	return nil
 }
@@ -77,7 +94,10 @@ func (s *stage) stepRemoved() error {
 		s.stepRemovedAt(s.tx.Clock())
 		return nil
 	}
-	t.RemovedCursor, t.Restoring, t.RemovedStepMs = nil, 0, 0
+	if t.Restoring {
+		t.Restoring, t.Removers = false, nil
+	}
+	t.RemovedCursor, t.RemovedStepMs = nil, 0
 	for range s.tx.Scan(s.removedSpan()) {
 		s.scheduleRemoved()
 		break
@@ -90,9 +110,9 @@ func (s *stage) settleRemoved(rec *command.KVRecord) {
 	removed := &command.KVRemoved{}
 	decode(rec.Value, removed)
 	switch old := s.tx.Clock()-removed.AtMs >= dc.KVRemovedTime.Milliseconds(); {
-	case removed.Remover == s.Record.Restoring:
+	case s.Record.Restoring && slices.Contains(s.Record.Removers, removed.Remover):
 		s.putBack(pathOf(rec.Key), decodeRow(removed.Row))
-	case !old && s.Record.Safeguards.UsesTrash():
+	case !old && s.Record.Safeguards.GetTrashMs() > 0:
 		return
 	}
 	s.erase(rec.Key)

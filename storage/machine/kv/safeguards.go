@@ -70,7 +70,7 @@ func setSafeguards(tx storage.Tx, id uint64, t *command.KVTable, next *command.S
 		t.BytesAtQuota = t.Bytes
 		resumeIndexing(tx, id, t)
 	}
-	if t.RemovedStepMs != 0 && !next.UsesTrash() {
+	if t.RemovedStepMs != 0 && next.GetTrashMs() == 0 {
 		t.RemovedStepMs = tx.Clock()
 		tx.Emit(RemovedDue{id, t.RemovedStepMs})
 	}
@@ -104,7 +104,7 @@ func endTrash(tx storage.Tx, c *command.EndTrash) (*command.KVResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Restore && t.Restoring != 0 {
+	if c.Restore && t.Restoring {
 		return nil, dc.Errorf(dc.Busy, "kv.restore", "", "the table's removed rows are still being put back")
 	}
 	if c.Restore {

@@ -242,6 +242,8 @@ func (s *stage) uniqueStep(c *command.KVUniqueStep) error {
 		return nil
 	}
 	switch ix := s.indexByID(c.Index); {
+	case ix != nil && Building(ix) && IndexesOverQuota(s.Record):
+		return dc.Errorf(dc.OverQuota, "kv.index", "", "the build has stopped at the table's quota")
 	case ix == nil || Building(ix):
 		return dc.Errorf(dc.Busy, "kv.index", "", "the index is not built in all groups")
 	case c.Duplicates == nil && ix.Overfull > 0:
