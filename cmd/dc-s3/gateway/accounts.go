@@ -77,7 +77,7 @@ func (a *accounts) load(id string) (account, error) {
 	if errors.Is(err, s3state.ErrLost) {
 		return account{}, auth.ErrNoSuchUser
 	} else if errors.Is(err, fs.ErrPermission) {
-		a.shutOut()
+		a.checkAccess()
 	}
 	if err != nil {
 		a.log.Warn("cannot read a key", "err", err)
@@ -92,14 +92,15 @@ func (a *accounts) load(id string) (account, error) {
 	return found, nil
 }
 
-// isShutOut tells whether the process itself is refused. Its thread must have the ids of the process.
-func (a *accounts) isShutOut() bool {
+// checkAccess calls shutOut, and returns false, if the process itself is refused.
+// Its thread must have the ids of the process.
+func (a *accounts) checkAccess() bool {
 	dir, err := openPath(a.state.Path(), unix.O_DIRECTORY)
 	if err == nil {
 		dir.Close()
 	} else if errors.Is(err, fs.ErrPermission) {
 		a.shutOut()
-		return true
+		return false
 	}
-	return false
+	return true
 }

@@ -185,11 +185,11 @@ func (op *operation) selects(req *fasthttp.Request) bool {
 
 // isOption tells whether a header, in lower case, changes the meaning of a request.
 func (op *operation) isOption(name string) bool {
-	if strings.HasPrefix(name, "x-amz-") {
-		return !listed(harmlessOptions, name)
+	reads := op.method == "GET" || op.method == "HEAD"
+	if strings.HasPrefix(name, "x-amz-") { // some clients send the properties of their uploads with every request
+		return !listed(harmlessOptions, name) && !(reads && listed(propertyOptions, name))
 	}
-	return op.method != "GET" && op.method != "HEAD" &&
-		listed("if-match if-none-match if-unmodified-since content-range range", name)
+	return !reads && listed("if-match if-none-match if-unmodified-since content-range range", name)
 }
 
 func (op *operation) checkParameter(name, value string) s3err.S3Error {

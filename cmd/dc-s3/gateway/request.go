@@ -74,7 +74,7 @@ func (s *store) serve(ctx context.Context, bucket string, do func(*request) erro
 		r.user = found.User
 		err = r.run(do)
 	}
-	if errors.Is(err, unix.EACCES) && s.accounts.isShutOut() {
+	if errors.Is(err, unix.EACCES) && !s.accounts.checkAccess() {
 		return errUnavailable
 	}
 	return r.translate(err)

@@ -76,7 +76,7 @@ func newServer(cfg Config, s *store) (*Server, error) {
 }
 
 // CheckAccess calls Config.ShutOut if the next request would.
-func (s *Server) CheckAccess() { s.store.accounts.isShutOut() }
+func (s *Server) CheckAccess() { s.store.accounts.checkAccess() }
 
 // Serve serves until ctx ends, and then lets the running requests finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {

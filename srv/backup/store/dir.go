@@ -111,7 +111,7 @@ func (d Dir) ReadAt(ctx context.Context, name string, p []byte, offset int64) (i
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
-	f, err := os.Open(d.path(name))
+	f, err := os.OpenFile(d.path(name), os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would wait for a writer
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, dc.Errorf(dc.NotFound, "", d.path(name), "is missing")
 	} else if err != nil {

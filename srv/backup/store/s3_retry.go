@@ -47,12 +47,8 @@ func mayPass(err error) bool {
 
 // persist repeats attempt while it fails with an outage.
 func (b *bucket) persist(ctx context.Context, attempt func() error) error {
-	var since time.Time
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for since, pause := time.Now(), firstPause; ; pause = min(2*pause, lastPause) {
 		err := attempt()
-		if since.IsZero() {
-			since = time.Now()
-		}
 		if !IsOutage(err) || time.Since(since) >= b.outageTimeout {
 			return err
 		}

@@ -158,6 +158,10 @@ func TestErrorsOfTheDiskHaveTheirKinds(t *testing.T) {
 	if _, err := dir.ReadAt(t.Context(), "bad", make([]byte, 1), 0); !errors.Is(err, dc.Corrupt) {
 		t.Errorf("reading a bad sector: %v", err)
 	}
+	must(t, unix.Mkfifo(dir.path("fifo"), 0o600))
+	if _, err := dir.ReadAt(t.Context(), "fifo", make([]byte, 1), 0); err == nil {
+		t.Error("a FIFO was read")
+	}
 	for _, full := range []error{&fs.PathError{Err: unix.ENOSPC}, &os.LinkError{Err: unix.EDQUOT}} {
 		if err := explainWrite("f", full); !errors.Is(err, dc.NoSpace) {
 			t.Errorf("a full disk: %v", err)
