@@ -185,8 +185,8 @@ func (o *createOptions) create(
 	c.Close()
 	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes()}
 	if inside {
-		env.warnOfBackup(fmt.Sprintf("%s is served by this cluster's own S3 endpoint, so the backup would be lost with "+
-			"the cluster, and `dcctl doctor` does not count it; use another server or disk", dest))
+		env.warnOfBackup(fmt.Sprintf("%s is served by this cluster's own S3 endpoint, so the backup would be lost "+
+			"with the cluster, and `dcctl doctor` does not count it; use another server or disk", dest))
 	} else if err := cut.SetLast(ctx, cc, record); err != nil {
 		env.warnOfBackup(fmt.Sprintf("the backup is complete, but `dcctl doctor` will not know of it: %v", err))
 	}

@@ -157,7 +157,8 @@ func (f *files) nameMissingTrees() (incomplete []string) {
 	for _, g := range groups {
 		for _, names := range []iter.Seq[*command.DataName]{data.Names(g.state), data.KeptNames(g.state)} {
 			for name := range names {
-				if dir, ino := file.Ino(name.Dir), file.Ino(name.Ino); f.owner(dir) == g && !missing(dir) && missing(ino) {
+				dir, ino := file.Ino(name.Dir), file.Ino(name.Ino)
+				if f.owner(dir) == g && !missing(dir) && missing(ino) {
 					for _, path := range f.names.Paths(name) {
 						note(ino, path)
 					}

@@ -15,7 +15,8 @@ func newReader(ctx context.Context, g *group, from Survivor) paged.Reader {
 			return nil, false, ctx.Err()
 		}
 		reply, err := from.Read(ctx, &recoverypb.ReadRequest{
-			Group: g.Id, Kind: g.Kind, Start: s.Start, End: s.End, Reverse: s.Reverse, KeysOnly: s.KeysOnly, Limit: limit,
+			Group: g.Id, Kind: g.Kind,
+			Start: s.Start, End: s.End, Reverse: s.Reverse, KeysOnly: s.KeysOnly, Limit: limit,
 		})
 		for _, row := range reply.GetRows() {
 			rows = append(rows, paged.Row{Key: row.Key, Value: row.Value})

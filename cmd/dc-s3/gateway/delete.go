@@ -66,8 +66,11 @@ func deleteCondition(id types.ObjectIdentifier) condition {
 		return nil
 	}
 	return func(o *object) error {
-		if o == nil && id.ETag != nil || o != nil && (id.ETag != nil && !o.matches(*id.ETag) ||
-			id.Size != nil && *id.Size != o.st.Size || id.LastModifiedTime != nil && id.LastModifiedTime.Unix() != o.st.Mtim.Sec) {
+		if id.ETag != nil && (o == nil || !o.matches(*id.ETag)) {
+			return errCondition
+		}
+		if o != nil && (id.Size != nil && *id.Size != o.st.Size ||
+			id.LastModifiedTime != nil && id.LastModifiedTime.Unix() != o.st.Mtim.Sec) {
 			return errCondition
 		}
 		return nil

@@ -75,7 +75,8 @@ var operations = []operation{
 	{"GetBucketCors", "GET", onBucket, "cors", "", ""},
 	{"GetObjectLockConfiguration", "GET", onBucket, "object-lock", "", ""},
 	{"GetBucketAcl", "GET", onBucket, "acl", "", ""},
-	{"ListMultipartUploads", "GET", onBucket, "uploads", pageParameters + "key-marker upload-id-marker max-uploads", ""},
+	{"ListMultipartUploads", "GET", onBucket, "uploads", pageParameters +
+		"key-marker upload-id-marker max-uploads", ""},
 	{"ListObjectVersions", "GET", onBucket, "versions", pageParameters + "key-marker version-id-marker", ""},
 	{"GetBucketPolicyStatus", "GET", onBucket, "policyStatus", "", ""},
 	{"ListObjectsV2", "GET", onBucket, "list-type", pageParameters + "continuation-token start-after fetch-owner", ""},

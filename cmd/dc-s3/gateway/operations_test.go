@@ -53,7 +53,8 @@ func (r *rig) sdk() *s3.Client {
 // contents describes all buckets, with the attributes in which their settings are.
 func (r *rig) contents() string {
 	var all strings.Builder
-	r.must(filepath.WalkDir(filepath.Join(r.state.Mount, s3state.Buckets), func(path string, _ fs.DirEntry, _ error) error {
+	buckets := filepath.Join(r.state.Mount, s3state.Buckets)
+	r.must(filepath.WalkDir(buckets, func(path string, _ fs.DirEntry, _ error) error {
 		content, _ := os.ReadFile(path)
 		fmt.Fprintf(&all, "%s %q", filepath.Base(path), content)
 		for _, name := range []string{recordXattr, tagsXattr, corsXattr, uploadXattr} {

@@ -34,7 +34,7 @@ type Config struct {
 	NoTLS bool
 	Hosts []string // the names and addresses in its certificate
 	Log   *slog.Logger
-	// ShutOut, if set, is called when the process may no longer open its own files, as after a new mount under Landlock.
+	// ShutOut, if set, is called when the process may no longer open its own files, as on a new mount.
 	ShutOut func()
 }
 

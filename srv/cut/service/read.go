@@ -163,7 +163,8 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 			err = c.readCopy(ctx, id, nodes, content)
 		}
 		if up := c.onlyUp(nodes); req.Block.Optional && complete && dc.KindOf(err) == dc.Unavailable && len(up) > 0 {
-			err = c.readCopy(ctx, id, up, content) // these copies may be damaged, and the good ones on nodes that are down
+			// These copies may be damaged, and the good ones on nodes that are down.
+			err = c.readCopy(ctx, id, up, content)
 		}
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
