@@ -33,14 +33,18 @@ func newCommandTemplate(command []string, mount string, batches bool) (_ *comman
 	t.script = findScript(t.words)
 	for i, word := range command {
 		if batches && isProgramText(command, i) && strings.Contains(word, placeholder) {
-			return nil, fmt.Errorf("with -n, %s would run only the program for the first line of each task; "+
-				"give it {} as a further argument", command[i-2])
+			return nil, errors.New("with -n, the interpreter would run only the program for the first line of " +
+				"each task; give it {} as a further argument")
 		}
 		if m := parallelPlaceholder.FindStringSubmatch(word); m != nil {
 			return nil, fmt.Errorf("only {} is replaced, so all tasks would get the same text %s; "+
 				`use the shell, as in 'f={}; mv "$f" "${f%%.*}.txt"', or write {""%s there for that text`,
 				m[1], m[1][1:])
 		}
+	}
+	if batches && strings.Contains(t.words[0], placeholder) {
+		return nil, errors.New("with -n, {} in a command's name would run only the first line of each task; " +
+			"leave out -n")
 	}
 	if t.script >= 0 && t.words[t.script] == placeholder { // the items are commands
 		if t.script = -1; batches {
@@ -95,11 +99,26 @@ var shellStarter = regexp.MustCompile(`^(?s:(.*[\x00/])?flock(\x00-[^\x00]*(\x00
 
 func startsShell(words []string) bool { return shellStarter.MatchString(strings.Join(words, "\x00")) }
 
-var interpreterFlag = regexp.MustCompile(`^(python[0-9.]* -c|(perl|ruby|node) -e)$`)
+var (
+	interpreter   = regexp.MustCompile(`^(python|pypy|perl|ruby|node|nodejs)[0-9.]*$`)
+	programOption = regexp.MustCompile(`^(-[a-zA-Z0-9]*[ceE]|--eval|--print)$`)
+	valueOption   = regexp.MustCompile(`^(-[WXIr]|-[a-zA-Z0-9]*e|--require)$`) // the next word is its value
+)
 
 // isProgramText tells whether a word is the program of an interpreter, which would take copies of it for arguments.
 func isProgramText(words []string, i int) bool {
-	return i >= 2 && interpreterFlag.MatchString(path.Base(words[i-2])+" "+words[i-1])
+	if i < 2 || !programOption.MatchString(words[i-1]) && (words[i-1] != "-p" || path.Base(words[i-2]) != "node") {
+		return false
+	}
+	for i -= 2; i >= 0; i-- {
+		switch {
+		case interpreter.MatchString(path.Base(words[i])):
+			return true
+		case !strings.HasPrefix(words[i], "-") && (i == 0 || !valueOption.MatchString(words[i-1])):
+			return false
+		}
+	}
+	return false
 }
 
 // mark replaces the mount at the start of an item.

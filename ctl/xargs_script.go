@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -65,28 +66,82 @@ func parseScript(text string, batches bool) (*shellScript, error) {
 		}
 	}
 	for _, site := range s.sites {
-		if word := s.pathAround(site, nodes[site.offset]); word != nil && batches {
-			return nil, s.takesOne(word)
+		if !batches {
+			break
+		}
+		around := nodes[site.offset]
+		if place := cmp.Or(s.textAround(site, around), s.singleBasename(site, around)); place != nil {
+			return nil, s.takesOne(place)
 		}
 	}
 	return s, nil
 }
 
-// pathAround returns a word such as $(dirname {})/build, in which only the last line would get the rest of the path.
-func (s *shellScript) pathAround(site scriptSite, nodes []syntax.Node) syntax.Node {
+// The text that may be before and after a command substitution in its word. In quotes it may also be part of a message.
+var (
+	beforeBare   = regexp.MustCompile(`^(\w+=)?$`)
+	beforeQuoted = regexp.MustCompile(`(^"?|\s)(\w+="?)?$`)
+	afterQuoted  = regexp.MustCompile(`^("?$|\s)`)
+)
+
+// textAround returns a word such as $(dirname {})/build, in which not every line would get the rest of the word.
+func (s *shellScript) textAround(site scriptSite, nodes []syntax.Node) syntax.Node {
 	repeatedFrom, _ := s.repeatedAround(site)
 	for i, n := range nodes {
 		if _, ok := n.(*syntax.CmdSubst); !ok {
 			continue
 		}
 		start, end := spanOf(n)
-		before, after := s.text[:start], s.text[min(end, len(s.text)):]
-		if word, unquoted := nodes[i+1].(*syntax.Word); unquoted && start < repeatedFrom &&
-			(strings.HasSuffix(before, "/") || strings.IndexAny(after, "/.") == 0) {
+		word, owner := outermostWord(nodes[i:])
+		if word == nil || start >= repeatedFrom || isInArithmetic(nodes[i:]) {
+			continue
+		}
+		wordStart, _ := spanOf(word)
+		text := s.source(word)
+		within := func(offset int) int { return max(0, min(offset-wordStart, len(text))) }
+		before, after := text[:within(start)], text[within(end):]
+		_, quoted := nodes[i+1].(*syntax.DblQuoted)
+		if redirect, ok := owner.(*syntax.Redirect); ok && redirect.Hdoc == word {
+			quoted = true
+		}
+		alone := beforeBare.MatchString(before) && after == ""
+		if quoted {
+			alone = beforeQuoted.MatchString(before) && afterQuoted.MatchString(after)
+		}
+		if !alone {
 			return word
 		}
 	}
 	return nil
+}
+
+// isInArithmetic tells whether the first node is an operand of arithmetic in its command.
+func isInArithmetic(nodes []syntax.Node) bool {
+	for _, n := range nodes {
+		switch n.(type) {
+		case *syntax.ArithmExp:
+			return true
+		case *syntax.Stmt:
+			return false
+		}
+	}
+	return false
+}
+
+var basenameOfMany = regexp.MustCompile(`^(-z*[as]|--multiple|--suffix)`)
+
+// singleBasename returns a call of basename that would get several lines, and take the second one for a suffix.
+func (s *shellScript) singleBasename(site scriptSite, nodes []syntax.Node) syntax.Node {
+	_, owner := outermostWord(nodes)
+	call, ok := owner.(*syntax.CallExpr)
+	if from, to := s.repeatedAround(site); !ok || from != site.wordStart || to != site.wordEnd {
+		return nil
+	}
+	words := s.wordsOf(call)
+	if path.Base(words[0]) != "basename" || slices.ContainsFunc(words, basenameOfMany.MatchString) {
+		return nil
+	}
+	return call
 }
 
 func (s *shellScript) takesOne(place syntax.Node) error {
@@ -229,8 +284,20 @@ func (s *shellScript) isListIn(word *syntax.Word, owner syntax.Node, site script
 		return owner.Hdoc == word || owner.Op == syntax.WordHdoc
 	case *syntax.Assign:
 		return true
+	case *syntax.CallExpr:
+		if isProgramText(s.wordsOf(owner), slices.Index(owner.Args, word)) {
+			return false
+		}
 	}
 	return before != "" || after != ""
+}
+
+func (s *shellScript) wordsOf(call *syntax.CallExpr) []string {
+	words := make([]string, len(call.Args))
+	for i, w := range call.Args {
+		words[i] = s.source(w)
+	}
+	return words
 }
 
 // isRepeatable tells whether a word is in a list of arguments, and is not itself a command for another shell.
@@ -239,15 +306,12 @@ func (s *shellScript) isRepeatable(word *syntax.Word, owner syntax.Node) bool {
 	case *syntax.WordIter, *syntax.ArrayElem:
 		return true
 	case *syntax.CallExpr:
-		words := make([]string, len(owner.Args))
-		for i, w := range owner.Args {
-			words[i] = s.source(w)
-		}
+		words := s.wordsOf(owner)
 		if slices.Contains([]string{"eval", "ssh"}, path.Base(words[0])) && strings.Contains(s.source(word), " ") {
 			return false
 		}
 		at := slices.Index(owner.Args, word)
-		return !slices.Contains([]string{"[", "test", "cd"}, words[0]) && findScript(words) != at &&
+		return at > 0 && !slices.Contains([]string{"[", "test", "cd"}, words[0]) && findScript(words) != at &&
 			!isProgramText(words, at)
 	}
 	return false
