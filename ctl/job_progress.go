@@ -37,10 +37,15 @@ func (s *jobStatus) problemLine() string {
 	return s.Problem + ": " + s.Detail + "\n"
 }
 
+// isWaiting tells whether a job waits for other jobs or for a node. That time does not count for update.deadline.
+func (s *jobStatus) isWaiting() bool {
+	return s.Phase == "waiting" || s.Pending > 0 && s.Problem != "restart-loop"
+}
+
 // isOverdue tells whether a service's tasks have run for update.deadline without getting ready. The scheduler applies
-// that deadline only to updates. A task that waits for a node is not late.
+// that deadline only to updates.
 func (s *jobStatus) isOverdue(dir string, waited time.Duration) bool {
-	if !s.endless() || s.Update != "done" || s.Problem == "" || s.Problem == "not-ready" && s.Pending > 0 {
+	if !s.endless() || s.Update != "done" || s.Problem == "" || s.isWaiting() {
 		return false
 	}
 	text, _ := os.ReadFile(dir + "/spec.yaml")
@@ -88,6 +93,9 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 			return err
 		}
 		version = cmp.Or(version, s.Version) // a later one is its rollback, or has replaced it
+		if s.isWaiting() {
+			began = time.Now()
+		}
 		switch why := whyOf(dir); {
 		case s.endless() && (s.Update == "halted" || s.Update == "done" && (s.Version != version || s.Reason != "")):
 			return say(why, false)
