@@ -23,15 +23,15 @@ func writeJobProblems(ctx context.Context, env *Env, st *dcpb.AdminStatusReply) 
 	defer cancel()
 	var jobs *table
 	err := until(ctx, func() (err error) {
-		jobs, err = (&Env{impatient: true, Mount: st.Mount}).readTable(st.Mount + "/jobs/.dc/ps")
+		jobs, err = (&Env{impatient: true, Mount: st.Mount}).readTable(st.Mount + "/jobs/.dc/problems")
 		return err
 	})
-	if err != nil || !slices.Contains(jobs.columns, "problem") { // a daemon of release 0.12 has no such column
+	if err != nil { // a daemon of release 0.12 has no such file
 		return
 	}
 	var names []string
 	for _, row := range jobs.rows {
-		if len(row) == len(jobs.columns) && jobs.cell(row, "problem") != "-" {
+		if len(row) == len(jobs.columns) {
 			names = append(names, row[0]+" ("+jobs.cell(row, "problem")+")")
 		}
 	}

@@ -1,7 +1,6 @@
 package jobfs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +25,7 @@ func (r *room) control() synth.Dir {
 	return synth.Static(k,
 		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", ctl)}},
 		synth.Named{Name: "ps", Node: table(k+"/ps", psColumns, r.ps)},
+		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)
 }
@@ -120,7 +120,25 @@ func (r *room) uidOf(ctx context.Context, name string) (uint32, error) {
 	return uint32(uid), nil
 }
 
-const psColumns = "job type phase desired running ready pending succeeded failed version owner submitted problem"
+func (r *room) problems() func(context.Context) ([]byte, error) {
+	after := ""
+	return func(ctx context.Context) (text []byte, _ error) {
+		for len(text) == 0 { // an empty page would end the file
+			jobs, err := r.jobs.List(ctx, after, dc.MaxScanPage)
+			if err != nil || len(jobs) == 0 {
+				return nil, err
+			}
+			for _, j := range jobs {
+				if after = j.Name; j.Health.GetProblem() != "" {
+					text = fmt.Appendln(text, j.Name, j.Health.Problem)
+				}
+			}
+		}
+		return text, nil
+	}
+}
+
+const psColumns = "job type phase desired running ready pending succeeded failed version owner submitted"
 
 func (r *room) ps() func(context.Context) ([]byte, error) {
 	after := ""
@@ -129,8 +147,7 @@ func (r *room) ps() func(context.Context) ([]byte, error) {
 		for _, j := range jobs {
 			after = j.Name
 			text = fmt.Appendln(text, j.Name, j.Type(), phase(j), j.Count, j.Running, j.Ready, j.Pending(),
-				j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs),
-				cmp.Or(j.Health.GetProblem(), "-"))
+				j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs))
 		}
 		return text, err
 	}

@@ -140,6 +140,7 @@ var controlFiles = []controlFile{
 	{"jobs/rejected", everybody, nobody, ""},
 	{"jobs/.dc/ctl", everybody, rootOnly, "quota 54321"},
 	{"jobs/.dc/nodes", everybody, nobody, ""},
+	{"jobs/.dc/problems", everybody, nobody, ""},
 	{"jobs/.dc/ps", everybody, nobody, ""},
 	{"jobs/NAME/ctl", everybody, owner, "# nothing"},
 	{"jobs/NAME/events", everybody, nobody, ""},
