@@ -204,6 +204,12 @@ func runCall(ctx context.Context, env *Env, _ any, args []string) error {
 	if err != nil {
 		return err
 	}
+	env = env.withInterruptibleInput(ctx)
+	if strings.HasSuffix(path, "/jobs/new") {
+		answer, err := env.sendSpec(ctx, path, "-")
+		fmt.Fprint(env.Stdout, answer)
+		return err
+	}
 	if strings.HasSuffix(path, "/.dc/txn") {
 		return until(ctx, func() error { return callTxn(env, path) })
 	}

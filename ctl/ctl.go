@@ -68,7 +68,7 @@ func Commands() []*Command {
 		nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
 		[]*Command{loginCommand(), logoutCommand()},
-		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(),
+		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),
 		endingWithin(cleanupGrace, mapCommand()), s3Commands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
 		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),

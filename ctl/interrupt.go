@@ -22,6 +22,20 @@ func endingWithin(grace time.Duration, commands ...*Command) []*Command {
 	return commands
 }
 
+// endingSoon applies endingWithin to the commands for tables, topics and locks.
+func endingSoon(commands []*Command) []*Command {
+	for _, c := range commands {
+		switch c.Name() {
+		case "lock run", "topic take": // they wait for the user's command
+		case "topic call": // it removes its topic for the reply
+			endingWithin(cleanupGrace, c)
+		default:
+			endingWithin(printGrace, c)
+		}
+	}
+	return commands
+}
+
 // withGrace is like until, but gives fn some time to end by itself.
 func withGrace(ctx context.Context, grace time.Duration, fn func() error) error {
 	done := make(chan error, 1)

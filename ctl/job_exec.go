@@ -60,7 +60,7 @@ func (o *execOptions) run(ctx context.Context, env *Env, args []string) error {
 			return err
 		}
 	}
-	return until(ctx, func() error { return runJobExec(env, o.input, args) })
+	return until(ctx, func() error { return runJobExec(env.withInterruptibleInput(ctx), o.input, args) })
 }
 
 func runJobExec(env *Env, input bool, args []string) error {

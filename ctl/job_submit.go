@@ -28,7 +28,7 @@ func (e Env) sendSpec(ctx context.Context, clone, file string) (string, error) {
 			defer f.Close()
 			from = f
 		}
-		spec, err = io.ReadAll(io.LimitReader(from, dc.MaxSpecBytes+1))
+		spec, err = io.ReadAll(io.LimitReader(interruptible(ctx, from), dc.MaxSpecBytes+1))
 		return err
 	})
 	switch {

@@ -7,8 +7,6 @@ import (
 	"io"
 	"regexp"
 	"strings"
-
-	"missingos/srv/dc/strict"
 )
 
 var bzip2Start = regexp.MustCompile(`^BZh[1-9]1AY&SY`)
@@ -23,7 +21,7 @@ func gunzipped(input io.Reader) (io.Reader, error) {
 	switch {
 	case starts("\x1f\x8b"):
 		text, err := gzip.NewReader(r)
-		return &wholeLines{text: bufio.NewReaderSize(text, strict.MaxLineBytes)}, err
+		return wholeLines(namingDamage(text)), err
 	case starts("PK\x03\x04"):
 		tool = "unzip -p; save a spreadsheet as CSV"
 	case starts("\x28\xb5\x2f\xfd"):
@@ -38,29 +36,12 @@ func gunzipped(input io.Reader) (io.Reader, error) {
 	return nil, fmt.Errorf("the input is compressed, and only gzip is read; unpack it with %s", tool)
 }
 
-// wholeLines leaves out the part of a line that a damaged file ends with, which would be loaded as a shorter value.
-type wholeLines struct {
-	text *bufio.Reader
-	line []byte // what is left of it
-	err  error
-}
-
-func (w *wholeLines) Read(p []byte) (n int, _ error) {
-	for n < len(p) && (len(w.line) > 0 || w.err == nil) {
-		if len(w.line) == 0 {
-			switch w.line, w.err = w.text.ReadSlice('\n'); w.err {
-			case nil, io.EOF:
-			case bufio.ErrBufferFull:
-				w.err = nil
-			default:
-				w.line, w.err = nil, fmt.Errorf("the gzip file is damaged or cut short: %w", w.err)
-			}
+func namingDamage(text *gzip.Reader) io.Reader {
+	return readerFunc(func(p []byte) (int, error) {
+		n, err := text.Read(p)
+		if err != nil && err != io.EOF {
+			err = fmt.Errorf("the gzip file is damaged or cut short: %w", err)
 		}
-		copied := copy(p[n:], w.line)
-		w.line, n = w.line[copied:], n+copied
-	}
-	if n > 0 {
-		return n, nil
-	}
-	return 0, w.err
+		return n, err
+	})
 }

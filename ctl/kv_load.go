@@ -73,7 +73,7 @@ func kvLoad() *Command {
 				return err
 			}
 			args = append(args, "-")
-			return until(ctx, func() error { return runKVLoad(env, o, args[0], args[1]) })
+			return until(ctx, func() error { return runKVLoad(env.withInterruptibleInput(ctx), o, args[0], args[1]) })
 		},
 	}
 }
@@ -199,6 +199,9 @@ func (o *loadOptions) send(env *Env, table string, rows io.Reader, rejected *[]s
 		return err
 	}
 	defer f.Close()
+	if o.format != "binary" {
+		rows = wholeLines(rows)
+	}
 	failed := env.pour(f, rows)
 	if pe, ok := errors.AsType[*os.PathError](failed); failed != nil && (!ok || pe.Op != "write") {
 		return failed

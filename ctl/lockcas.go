@@ -23,7 +23,7 @@ func lockCas() *Command {
 			"to /dc/lock/.dc/txn and read the answer.",
 		Example: "v=$(getfattr -n user.dc.version --only-values /dc/lock/config); echo new | dcctl lock cas config $v",
 		Exits:   ", 3 the file is at another version, which is printed",
-		Run: func(_ context.Context, env *Env, _ any, args []string) error {
+		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 			if len(args) != 2 {
 				return usagef("lock cas needs a path and a version")
 			}
@@ -34,7 +34,7 @@ func lockCas() *Command {
 			if err != nil {
 				return usagef("lock cas: %q is not a version", args[1])
 			}
-			value, err := io.ReadAll(io.LimitReader(env.Stdin, dc.MaxLockBytes+1))
+			value, err := io.ReadAll(io.LimitReader(interruptible(ctx, env.Stdin), dc.MaxLockBytes+1))
 			if err != nil {
 				return err
 			}

@@ -101,7 +101,8 @@ func topicPublish() *Command {
 				split = someLines
 			}
 			return until(ctx, func() error {
-				return split(env.Stdin, func(lines [][]byte) error { return e.produce(env, args[0], out, lines...) })
+				input := interruptible(ctx, env.Stdin)
+				return split(input, func(lines [][]byte) error { return e.produce(env, args[0], out, lines...) })
 			})
 		},
 	}
