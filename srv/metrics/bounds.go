@@ -1,25 +1,39 @@
 package metrics
 
 import (
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
-	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
+
+	"missingos/srv/metrics/history"
 )
 
-// boundLabelOf returns the label in which the series of a family have a number, if there is one.
-func boundLabelOf(f *dto.MetricFamily) model.LabelName {
-	switch f.GetType() {
-	case dto.MetricType_HISTOGRAM:
-		return model.BucketLabel
-	case dto.MetricType_SUMMARY:
-		return model.QuantileLabel
+// respellBounds gives series the bounds that queries show. They are stored as in release 0.12, so that a bucket stays
+// one series across an upgrade, and nodes of that release find it.
+func respellBounds(all []*history.Series) []*history.Series {
+	changed := false
+	for _, s := range all {
+		name := model.QuantileLabel
+		if strings.HasSuffix(s.Labels.Get(model.MetricNameLabel), "_bucket") {
+			name = model.BucketLabel
+		}
+		if stored := s.Labels.Get(name); stored != "" && spellBound(stored) == stored+".0" {
+			s.Labels, changed = labels.NewBuilder(s.Labels).Set(name, stored+".0").Labels(), true
+		}
 	}
-	return ""
+	if !changed {
+		return all
+	}
+	set := history.NewSet(math.MaxInt) // it merges and sorts them
+	for _, s := range all {
+		_ = set.Add(s.Labels, s.Chunks...)
+	}
+	return set.Series()
 }
 
 // spellBound writes the bound of a bucket, or a quantile, as Prometheus 3 stores it: 1 is "1.0".
@@ -30,8 +44,7 @@ func spellBound(text string) string {
 	return text
 }
 
-// matchBothSpellings makes le="1" and le="1.0" select the same series. Release 0.12 stored the first, so queries and
-// old samples have it.
+// matchBothSpellings makes le="1" and le="1.0" select the same series. Samples are stored with the first.
 func matchBothSpellings(matchers []*labels.Matcher) []*labels.Matcher {
 	matchers = slices.Clone(matchers)
 	for i, m := range matchers {

@@ -126,13 +126,10 @@ func flatten(families []*dto.MetricFamily) (samples []history.Sample) {
 	b := labels.NewScratchBuilder(0)
 	for _, f := range families {
 		vector, _ := expfmt.ExtractSamples(&expfmt.DecodeOptions{}, f) // it skips a family of an unknown type
-		bound := boundLabelOf(f)
 		for _, s := range vector {
 			b.Reset()
 			for name, value := range s.Metric {
-				if name == bound {
-					b.Add(string(name), spellBound(string(value)))
-				} else if value != "" {
+				if value != "" {
 					b.Add(string(name), string(value))
 				}
 			}

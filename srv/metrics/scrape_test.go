@@ -15,6 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
+
+	"missingos/srv/metrics/history"
 )
 
 // serve starts a task's port.
@@ -84,9 +86,9 @@ func TestPagesThatExportersWriteAreScraped(t *testing.T) {
 		"a 1\n{\"\x1b\"} 1\nb{\"\x1b\"=\"c\"} 1\n":                "a 1",
 
 		"h_bucket{le=\"1\"} 1\nh_bucket{le=\"+Inf\"} 2.5\nh_sum 3\nh_count 2.5\n# TYPE h histogram\nh_max 4\n": `` +
-			`h_bucket{le="1.0"} 1, h_bucket{le="+Inf"} 2.5, h_sum 3, h_count 2.5, h_max 4`,
+			`h_bucket{le="1"} 1, h_bucket{le="+Inf"} 2.5, h_sum 3, h_count 2.5, h_max 4`,
 		"# TYPE s summary\ns{quantile=\"1\"} 1\ns{quantile=\"1.0\"} 7\ns_sum 2\ns_count 3\n": `` +
-			`s{quantile="1.0"} 1, s_sum 2, s_count 3`,
+			`s{quantile="1"} 1, s_sum 2, s_count 3`,
 	} {
 		result := testScraper(Settings{}).scrapeAll(t.Context(), []Task{{Job: "web", Port: answering(t, text)}})
 		var got []string
@@ -98,6 +100,28 @@ func TestPagesThatExportersWriteAreScraped(t *testing.T) {
 		if strings.Join(got, ", ") != want || len(result.families.text()) == 0 {
 			t.Errorf("%q: got %q and the notes %q, want %s", text, got, result.notes, want)
 		}
+	}
+}
+
+func TestABucketIsOneSeriesInBothSpellings(t *testing.T) {
+	var stored []*history.Series
+	for _, s := range [][3]string{
+		{"g", "le", "1"},
+		{"h_bucket", "le", "+Inf"},
+		{"h_bucket", "le", "1"},
+		{"h_bucket", "le", "1.0"},
+		{"s", "quantile", "0.5"},
+		{"s", "quantile", "1"},
+	} {
+		l := labels.FromStrings(model.MetricNameLabel, s[0], s[1], s[2])
+		stored = append(stored, &history.Series{Labels: l, Chunks: [][]byte{nil}})
+	}
+	got := ""
+	for _, s := range respellBounds(stored) {
+		got += fmt.Sprintf("%s%s:%d ", s.Labels.Get("le"), s.Labels.Get("quantile"), len(s.Chunks))
+	}
+	if want := "1:1 +Inf:1 1.0:2 0.5:1 1.0:1 "; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

@@ -80,7 +80,7 @@ func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history
 		return nil, err
 	}
 	q.bytesLeft -= set.Bytes()
-	return set.Series(), nil
+	return respellBounds(set.Series()), nil
 }
 
 // mayHave tells whether a node can have samples of a selection.
