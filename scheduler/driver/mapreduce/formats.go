@@ -7,6 +7,7 @@ import (
 	"compress/gzip"
 	"io"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -40,9 +41,9 @@ func (j *Job) formatOf(head []byte) format {
 	case hasPrefix(head, "\x28\xb5\x2f\xfd"),
 		len(head) > 0 && head[0]&0xf0 == 0x50 && hasPrefix(head[1:], "\x2a\x4d\x18"): // pzstd's skippable frame
 		return zstdFormat
-	case isBzip2(head) && !j.mapperUnpacks():
+	case isBzip2(head) && j.unpackAll:
 		return bzip2Format
-	case hasPrefix(head, "\xfd7zXZ\x00") && !j.mapperUnpacks():
+	case hasPrefix(head, "\xfd7zXZ\x00") && j.unpackAll:
 		return xzFormat
 	}
 	return plainFormat
@@ -54,20 +55,29 @@ func isBzip2(head []byte) bool {
 		(hasPrefix(head[4:], "1AY&SY") || hasPrefix(head[4:], "\x17\x72\x45\x38\x50\x90"))
 }
 
-// mapperUnpacks tells whether the mapper begins with a program for bzip2 or xz. Release 0.12 left those to it.
+var (
+	shellWord        = regexp.MustCompile(`[^\s;&(){}'"]+`)
+	decompressOption = regexp.MustCompile(`^(--decompress|--uncompress|-\w*d\w*)$`)
+	tarOption        = regexp.MustCompile(`^(--bzip2|--xz|-?[a-zA-Z]*[jJ][a-zA-Z]*)$`)
+)
+
+// mapperUnpacks tells whether the mapper's first stage has a program for bzip2 or xz. Release 0.12 left those to it.
 func (j *Job) mapperUnpacks() bool {
 	first, _, _ := strings.Cut(strings.Join(j.Map, " "), "|")
-	words := strings.Fields(first)
-	if len(words) == 0 {
-		return false
-	}
-	switch path.Base(words[0]) {
-	case "bzcat", "bunzip2", "xzcat", "unxz":
-		return true
-	case "bzip2", "pbzip2", "lbzip2", "xz":
-		return slices.ContainsFunc(words, func(w string) bool {
-			return w == "--decompress" || w[0] == '-' && !strings.HasPrefix(w, "--") && strings.Contains(w, "d")
-		})
+	words := shellWord.FindAllString(first, -1)
+	for i, word := range words {
+		switch path.Base(word) {
+		case "bzcat", "bunzip2", "lbzcat", "lbunzip2", "pbzcat", "pbunzip2", "xzcat", "unxz", "xzdec":
+			return true
+		case "bzip2", "pbzip2", "lbzip2", "xz", "pixz":
+			if slices.ContainsFunc(words[i:], decompressOption.MatchString) {
+				return true
+			}
+		case "tar", "bsdtar":
+			if slices.ContainsFunc(words[i:], tarOption.MatchString) {
+				return true
+			}
+		}
 	}
 	return false
 }

@@ -64,6 +64,10 @@ func TestSplitsAreTheInputCutAtLineEnds(t *testing.T) {
 		random, r, want := rand.New(rand.NewPCG(seed, 0)), newRig(t), ""
 		r.SplitBytes = 1 + random.Int64N(100)
 		r.Format013, r.EndLines = seed%4 > 0, seed%4 == 3
+		packs := packs
+		if !r.Format013 {
+			packs = packs[:len(packs)-1]
+		}
 		for i := range 1 + random.IntN(12) {
 			text := ""
 			for range random.IntN(3) * random.IntN(6) {
@@ -122,9 +126,26 @@ func TestCompressedFilesKeepTheirFirstLines(t *testing.T) {
 func TestAMapperThatUnpacksGetsThePackedFile(t *testing.T) {
 	r := newRig(t)
 	r.write("in/a", bzipped)
-	for mapper, want := range map[string]string{"bzcat|wc": bzipped, "bzip2 -dc": bzipped, "bzip2 -9": "a\nb\n"} {
+	for mapper, want := range map[string]string{
+		"bzcat|wc": bzipped, "bzip2 -dc": bzipped, "bzip2 -9": "a\nb\n", "LC_ALL=C bzcat | wc -l": bzipped,
+		"sh -c 'xzcat | wc -l'": bzipped, "tar xJO": bzipped, "tar xO": "a\nb\n", "sort | xz | xzcat": "a\nb\n",
+	} {
 		if r.Map = []string{mapper}; r.inputs()[0] != want {
 			t.Errorf("%s gets %q", mapper, r.inputs())
+		}
+	}
+}
+
+func TestThePlanDecidesWhetherBzip2IsUnpacked(t *testing.T) {
+	for finalized, want := range map[bool]string{false: bzipped, true: "a\nb\n"} {
+		r := newRig(t)
+		r.write("in/a", bzipped)
+		r.Format013 = finalized
+		r.must(0)
+		r.Format013 = !finalized
+		r.must(1)
+		if got := r.shell("cat .scratch/output/part-*"); got != want {
+			t.Errorf("planned with the gate open: %v; got %q", finalized, got)
 		}
 	}
 }
@@ -194,6 +215,7 @@ func TestSplitsAreLocatedByTheirOwnBlocks(t *testing.T) {
 
 func TestDamagedOrChangedInputFails(t *testing.T) {
 	r := newRig(t)
+	r.unpackAll = true
 	for _, packed := range []string{gzipped("a\nb\n"), zstded("a\nb\n"), xzed("a\nb\n"), bzipped} {
 		for size := 4; size < len(packed); size++ {
 			if r.formatOf([]byte(packed[:min(size, magicBytes)])) == plainFormat { // less than its magic number

@@ -37,6 +37,8 @@ type Job struct {
 	OOMFile                             string // the file of the task's cgroup that counts OOM kills, if it has one
 	EndLines                            bool   // the end of a file ends its last line
 	Format013                           bool   // no node runs release 0.12 any more
+
+	unpackAll bool // bzip2 and xz are unpacked too, as the plan says
 }
 
 // A task is one attempt.

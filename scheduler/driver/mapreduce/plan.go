@@ -28,6 +28,9 @@ type cut struct {
 	Offset int64 // in the file; 0 or unpackedEnd if that is compressed
 }
 
+// unpackFile is part of the plan if mappers unpack bzip2 and xz. Those of release 0.12 cannot, and all must agree.
+const unpackFile = "unpack"
+
 // unpackedEnd is the offset of the last byte of a compressed file's text. Mappers of release 0.12 do not know it.
 const unpackedEnd = -1
 
@@ -58,6 +61,11 @@ func (t *task) plan() error {
 	}
 	if err := os.Mkdir(t.scratch(outputDir), 0o777); err != nil {
 		return err
+	}
+	if t.unpackAll = t.Format013 && !t.mapperUnpacks(); t.unpackAll {
+		if err := writeSynced(t.scratch(unpackFile), func(io.Writer) error { return nil }); err != nil {
+			return err
+		}
 	}
 	p := &planner{Job: &t.Job, cuts: []cut{{}}}
 	if err := writeSynced(t.scratch(inputsFile), func(w io.Writer) error {

@@ -32,6 +32,10 @@ func (j *Job) openSplit(n int) (*split, error) {
 	if err := binary.Read(both, binary.LittleEndian, &cuts); err != nil {
 		return nil, err
 	}
+	_, err = os.Lstat(j.scratch(unpackFile))
+	if j.unpackAll = err == nil; err != nil && !absent(err) {
+		return nil, err
+	}
 	list, err := os.Open(j.scratch(inputsFile))
 	if err != nil {
 		return nil, err
