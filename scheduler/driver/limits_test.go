@@ -3,6 +3,7 @@ package driver
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -38,5 +39,8 @@ func TestTheKernelKillsTasksBeforeTheDaemon(t *testing.T) {
 	ways(t, "plain sandbox", func(r *rig) {
 		r.prints(r.run("", "cat /proc/self/oom_score_adj"), "500\n")
 		r.prints(r.run("preemptible", "cat /proc/self/oom_score_adj"), "1000\n")
+		if got := r.exec(r.up("", idleScript), "cat /proc/self/oom_score_adj"); strings.TrimSpace(got) != "500" {
+			r.Errorf("a command beside the task has the score %q", got)
+		}
 	})
 }

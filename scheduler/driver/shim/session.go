@@ -48,6 +48,7 @@ func (s *shim) spawn(r *Session, stdio []int) (c child, err error) {
 		_ = describeExec(c.pidFile+".json", command, env, r.Terminal) // the runtime tells if it is missing
 		command = s.runtime("exec", "--pid-file", c.pidFile, "--process", c.pidFile+".json", "task")
 	}
+	defer s.raiseOOMScore()()
 	c.pid, c.ended, err = s.forker.forkWith(command, env, stdio, r.Terminal != nil)
 	return c, err
 }

@@ -36,6 +36,7 @@ type shim struct {
 	running atomic.Bool
 	spoke   atomic.Bool // the task has written something
 	telling sync.Mutex  // no news of a task comes after its exit
+	scoring sync.Mutex  // held while the shim has the OOM score of its task
 	proc    *os.Root    // the host's /proc/self, once all is prepared
 	daemon  atomic.Pointer[Conn]
 	syslog  atomic.Pointer[os.File] // the sandbox's /dev/log

@@ -52,13 +52,7 @@ func (s *shim) start() (pid int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	score := "500" // when the node runs out of memory, the kernel is to kill a task and not the daemon
-	if s.Expendable {
-		score = "1000"
-	}
-	if s.proc.WriteFile("oom_score_adj", []byte(score), 0) == nil {
-		defer s.proc.WriteFile("oom_score_adj", []byte("0"), 0) // the task has inherited it
-	}
+	defer s.raiseOOMScore()()
 	if s.Runtime != nil {
 		pid, err = s.startContainer(stdio)
 	} else {
@@ -69,6 +63,22 @@ func (s *shim) start() (pid int, err error) {
 		s.hostPID.Store(s.onHost(pid))
 	}
 	return pid, err
+}
+
+// raiseOOMScore gives the shim the task's score until restore is called, so that what it forks meanwhile inherits it.
+func (s *shim) raiseOOMScore() (restore func()) {
+	score := "500" // when the node runs out of memory, the kernel is to kill a task and not the daemon
+	if s.Expendable {
+		score = "1000"
+	}
+	s.scoring.Lock()
+	raised := s.proc.WriteFile("oom_score_adj", []byte(score), 0) == nil
+	return func() {
+		if raised {
+			_ = s.proc.WriteFile("oom_score_adj", []byte("0"), 0)
+		}
+		s.scoring.Unlock()
+	}
 }
 
 const (
