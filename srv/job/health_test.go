@@ -92,3 +92,28 @@ func TestACronJobShowsUntilARunSucceeds(t *testing.T) {
 		}
 	})
 }
+
+func TestOldCrashesAreNoLoopWhenTheNodeIsDrained(t *testing.T) {
+	for _, within := range []string{"5m", "24h"} {
+		simulate(t, 2, func(c *cluster) {
+			c.submit("s type=service restart.within=" + within)
+			for range 3 {
+				c.process("s/0").endAfter(0, shim.Exit{Code: 1})
+				time.Sleep(30 * time.Second)
+			}
+			if got := c.health("s").GetProblem(); got != "restart-loop" {
+				c.t.Fatalf("after three crashes: %q", got)
+			}
+			time.Sleep(time.Hour)
+			before := c.process("s/0")
+			c.host(before).draining.Store(true)
+			c.within(time.Minute, "it runs on the other node", func() bool {
+				if got := c.health("s").GetProblem(); got != "" {
+					c.t.Fatalf("while it moves: %q", got)
+				}
+				now := c.process("s/0")
+				return now != nil && now != before && c.job("s").GetReady() == 1
+			})
+		})
+	}
+}

@@ -59,7 +59,8 @@ func Problems(r storage.Reader, j *work.Job, nowMs int64) (problems []Problem, f
 	case !j.Kind.Endless():
 		return nil, 0
 	}
-	withinMs := load[work.Shape](r, key(rowShape, j.Id, uint64(j.Version))).GetWithinMs()
+	shape := load[work.Shape](r, key(rowShape, j.Id, uint64(j.Version)))
+	withinMs, restartMs := shape.GetWithinMs(), shape.GetDelayMs()+loopSpanMs
 	var unready *Problem
 	crashed := map[uint32]*crashes{}
 	var order []*crashes
@@ -68,7 +69,9 @@ func Problems(r storage.Reader, j *work.Job, nowMs int64) (problems []Problem, f
 			continue // its node is gone, or no longer eligible
 		}
 		recovered := t.State == work.Task_RUNNING && nowMs-t.StartedMs > max(withinMs, minCalmMs)
-		if t.Failures > 0 && !recovered {
+		// Failures pass to each new attempt, also after a drain. The last was within restart.within of the first.
+		old := t.Cause != work.Task_CRASHED && nowMs > t.FailingMs+withinMs+restartMs+max(withinMs, minCalmMs)
+		if t.Failures > 0 && !recovered && !old {
 			c := &crashes{task: t}
 			crashed[t.Index], order, failures = c, append(order, c), failures+t.Failures
 		}
@@ -79,7 +82,7 @@ func Problems(r storage.Reader, j *work.Job, nowMs int64) (problems []Problem, f
 	readCrashes(r, j, crashed)
 	var loop *Problem
 	for _, c := range order {
-		if p := c.loop(withinMs); p != nil && (loop == nil || p.UntilMs > loop.UntilMs) {
+		if p := c.loop(withinMs, restartMs); p != nil && (loop == nil || p.UntilMs > loop.UntilMs) {
 			loop = p
 		}
 	}
@@ -155,7 +158,8 @@ func readCrashes(r storage.Reader, j *work.Job, byTask map[uint32]*crashes) {
 }
 
 // loop returns nil if the task is in none. One that crashes every few minutes is not out of it after one minute.
-func (c *crashes) loop(withinMs int64) *Problem {
+// restartMs is how long the attempt after a crash may take to start.
+func (c *crashes) loop(withinMs, restartMs int64) *Problem {
 	t := c.task
 	dense := len(c.atMs) == loopFailures && c.atMs[0]-c.atMs[loopFailures-1] <= max(withinMs, loopSpanMs)
 	if t.Failures < loopFailures && !dense {
@@ -165,8 +169,16 @@ func (c *crashes) loop(withinMs int64) *Problem {
 		Name: RestartLoop, UntilMs: math.MaxInt64,
 		Detail: fmt.Sprintf("task %d of the job has failed %d times", t.Index, max(t.Failures, loopFailures)),
 	}
+	calmMs := max(minCalmMs, min(2*c.ranMs, withinMs))
 	if t.State == work.Task_RUNNING {
-		p.UntilMs = t.StartedMs + max(minCalmMs, min(2*c.ranMs, withinMs))
+		p.UntilMs = t.StartedMs + calmMs
+	}
+	if t.Cause != work.Task_CRASHED { // an attempt that begins much later does not bring the loop back
+		lastMs := t.FailingMs + withinMs
+		if len(c.atMs) > 0 {
+			lastMs = c.atMs[0]
+		}
+		p.UntilMs = min(p.UntilMs, lastMs+restartMs+calmMs)
 	}
 	return p
 }
