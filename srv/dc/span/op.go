@@ -42,7 +42,7 @@ func (r *Recorder) RecordOp(op *Op) {
 	remember := op.Task != nil
 	if remember {
 		op.Task.ops.Add(1)
-		op.Task.slowest.offer(op)
+		op.Task.slowestOps().offer(op)
 	}
 	if watchers := r.watchers.Load(); watchers != nil {
 		for _, w := range *watchers {

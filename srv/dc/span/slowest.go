@@ -24,6 +24,13 @@ type slowestOps struct {
 	trimmed bool
 }
 
+func (t *Task) slowestOps() *slowestOps {
+	if t.slowest.Load() == nil {
+		t.slowest.CompareAndSwap(nil, &slowestOps{})
+	}
+	return t.slowest.Load()
+}
+
 func (s *slowestOps) offer(op *Op) {
 	if int64(op.Took) < s.floor.Load() {
 		return
@@ -48,10 +55,11 @@ func (s *slowestOps) trim() {
 
 // Slowest returns the slowest operations of the task, the slowest first.
 func (t *Task) Slowest() []Op {
-	t.slowest.mu.Lock()
-	defer t.slowest.mu.Unlock()
-	ops := make([]Op, len(t.slowest.ops))
-	for i, op := range t.slowest.ops {
+	s := t.slowestOps()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ops := make([]Op, len(s.ops))
+	for i, op := range s.ops {
 		ops[i] = *op
 	}
 	return ops

@@ -23,7 +23,7 @@ type Task struct {
 
 	end     atomic.Int64 // a Time; zero while it runs
 	ops     atomic.Uint64
-	slowest slowestOps
+	slowest atomic.Pointer[slowestOps] // a pointer keeps Task comparable
 }
 
 // Ops returns how many operations the task has made.
@@ -85,7 +85,7 @@ func (r *Recorder) EndTask(t *Task) {
 	defer r.tasks.mu.Unlock()
 	delete(r.tasks.running, t)
 	if r.tasks.whole = append(r.tasks.whole, t); len(r.tasks.whole) > MaxWholeTasks {
-		r.tasks.whole[0].slowest.trim()
+		r.tasks.whole[0].slowestOps().trim()
 		r.tasks.whole = slices.Delete(r.tasks.whole, 0, 1)
 	}
 }
