@@ -70,7 +70,7 @@ func parseScript(text string, batches bool) (*shellScript, error) {
 			break
 		}
 		around := nodes[site.offset]
-		if place := cmp.Or(s.textAround(site, around), s.singleBasename(site, around)); place != nil {
+		if place := cmp.Or(s.textAround(site, around), s.callForOne(site, around)); place != nil {
 			return nil, s.takesOne(place)
 		}
 	}
@@ -130,14 +130,25 @@ func isInArithmetic(nodes []syntax.Node) bool {
 
 var basenameOfMany = regexp.MustCompile(`^(-z*[as]|--multiple|--suffix)`)
 
-// singleBasename returns a call of basename that would get several lines, and take the second one for a suffix.
-func (s *shellScript) singleBasename(site scriptSite, nodes []syntax.Node) syntax.Node {
+// pathPrinters print a path for each argument. A variable that is set from one is used as a single path.
+var pathPrinters = []string{"basename", "dirname", "echo", "readlink", "realpath"}
+
+// callForOne returns a call that would get several lines but is meant for one: basename, which takes the second for a
+// suffix, or one of pathPrinters in an assignment.
+func (s *shellScript) callForOne(site scriptSite, nodes []syntax.Node) syntax.Node {
 	_, owner := outermostWord(nodes)
 	call, ok := owner.(*syntax.CallExpr)
 	if from, to := s.repeatedAround(site); !ok || from != site.wordStart || to != site.wordEnd {
 		return nil
 	}
 	words := s.wordsOf(call)
+	assigns := func(n syntax.Node) bool {
+		a, ok := n.(*syntax.Assign)
+		return ok && a.Array == nil
+	}
+	if slices.Contains(pathPrinters, path.Base(words[0])) && slices.ContainsFunc(nodes, assigns) {
+		return call
+	}
 	if path.Base(words[0]) != "basename" || slices.ContainsFunc(words, basenameOfMany.MatchString) {
 		return nil
 	}

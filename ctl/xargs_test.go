@@ -112,6 +112,7 @@ func TestXargsRefusesCommandsThatWouldNotDoWhatTheySay(t *testing.T) {
 		{[]string{`perl -e 'unlink "{}.bak"'`}, true},
 		{[]string{`rm -rf "out/$(basename {})"`}, true},
 		{[]string{`rm -rf "out/$(basename -a {})"`}, true},
+		{[]string{`d=$(dirname {}); rm -r $d/build`}, true},
 		{[]string{`d=$(basename {}); rm -rf "out/$d"`}, true},
 		{[]string{`rm $(realpath {})~`}, true},
 		{[]string{`rm -r $(dirname {})_old`}, true},
