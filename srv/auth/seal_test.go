@@ -77,3 +77,30 @@ func TestARestoredKeyOpensOldValuesAndSealsNoNewOne(t *testing.T) {
 		t.Error("new values get the old cluster's key")
 	}
 }
+
+func TestTheKeyOfSealedValuesSurvivesRepeatedRestores(t *testing.T) {
+	key, _ := sealingKey(&command.MetaCluster{})
+	row := &command.MetaSecret{Name: sealedName}
+	keys, err := proto.Marshal(&command.MetaCluster{SecretKeys: []*command.MetaSecretKey{key}, SealedValues: true})
+	if err := errors.Join(err, seal(row, key, []byte("value"))); err != nil {
+		t.Fatal(err)
+	}
+	for restore := range 3 {
+		e, err := edit.Open(filepath.Join(t.TempDir(), "shard"), 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		meta.RestoreSecretKeys(e, keys)
+		var restored *command.MetaCluster
+		e.View(func(r storage.Reader) {
+			restored, _ = meta.Cluster(r)
+			keys = meta.BackupSecretKeys(r)
+		})
+		if err := errors.Join(e.Err(), e.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if value, err := unseal(restored, row); err != nil || string(value) != "value" {
+			t.Fatalf("after restore %d the value is %q, %v", restore+1, value, err)
+		}
+	}
+}

@@ -57,7 +57,7 @@ func RestoreSecretKeys(e *edit.Editor, encoded []byte) (lost []string) {
 			k.Rotations = math.MaxUint32 // the old cluster's nodes know it, so it must seal no new value
 		}
 		c, _ := Cluster(tx)
-		c.SecretKeys = backedUp.SecretKeys
+		c.SecretKeys, c.SealedValues = backedUp.SecretKeys, backedUp.SealedValues
 		tx.Set(clusterKey, encode(c))
 	})
 	e.View(func(r storage.Reader) {

@@ -46,5 +46,5 @@ func BackupSecretKeys(r storage.Reader) []byte {
 	if countSecrets(r) == 0 && !c.GetSealedValues() {
 		return nil
 	}
-	return encode(&command.MetaCluster{SecretKeys: c.SecretKeys})
+	return encode(&command.MetaCluster{SecretKeys: c.SecretKeys, SealedValues: c.SealedValues})
 }
