@@ -45,10 +45,12 @@ func (r *round) reconcile(j *Job) *demand {
 	case j.Freeze != nil:
 		r.awaitThaw(d)
 		return d
-	case j.Phase != work.Job_RUNNING || j.Paused || j.Held != "" || j.unreadable() != nil:
+	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil:
 		return d
 	case j.Kind == work.Job_CRON:
-		r.schedule(d)
+		if j.Held == "" {
+			r.schedule(d)
+		}
 		return d
 	case j.Kind.PerNode():
 		r.desireNodes(d)
@@ -62,6 +64,10 @@ func (r *round) reconcile(j *Job) *demand {
 		r.stage(d)
 	}
 	r.trim(d)
+	if j.Held != "" {
+		r.reconcileHeld(d)
+		return d
+	}
 	if j.Kind.Endless() && !r.roll(d) || r.giveUp(d) {
 		return d
 	}
@@ -72,6 +78,22 @@ func (r *round) reconcile(j *Job) *demand {
 		r.keepTogether(d)
 	}
 	return d
+}
+
+// reconcileHeld ends tasks of a job that may start none. A service leaves draining nodes at once, because no
+// replacement will come that it could wait for.
+func (r *round) reconcileHeld(d *demand) {
+	j := d.job
+	for _, t := range j.Tasks {
+		if j.Kind == work.Job_SERVICE && r.stays(t) && r.byID[t.Node].Draining && !r.closed() {
+			r.evict(j, t, work.Task_MOVED, drained)
+		}
+	}
+	if !r.giveUp(d) && j.latest().Together {
+		r.gather(d)
+		r.keepTogether(d)
+		d.asks = nil
+	}
 }
 
 func (j *Job) unreadable() error {

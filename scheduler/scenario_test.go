@@ -133,6 +133,8 @@ func (s *stage) do(command string) {
 		s.Report(map[string]work.Outcome_What{"succeed": work.Outcome_SUCCEEDED, "fail": work.Outcome_FAILED}[w[0]], w[0] == "ready", func(a scheduler.Allocation) bool {
 			return a.Version.Job.Name == w[1] && (len(w) == 2 || slices.Contains(w[2:], fmt.Sprint(a.Index)))
 		})
+	case "hold":
+		s.Hold(s.Cell.Job(s.Named(w[1]).Id), strings.Join(w[2:], " "))
 	case "obey":
 		s.Obey()
 	case "after":
