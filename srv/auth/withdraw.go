@@ -65,10 +65,8 @@ func (st *state) losses(old, next *dcpb.AuthRules, serial uint64) (lost []*dcpb.
 	if st.before == nil {
 		return nil
 	}
-	// Being disabled is left out of these rules: it only holds a user's jobs back.
-	rulesBefore := cache.Compile(&dcpb.AuthRules{Version: 1, Rules: old.Rules})
-	rulesNow := cache.Compile(&dcpb.AuthRules{Version: 1, Rules: next.Rules})
 	admins := st.groups[policy.AdminGroup]
+	rulesBefore, rulesNow := allEnabled(old, st.before.users, st.before.admins), allEnabled(next, st.users, admins)
 	for name, was := range st.before.users {
 		is, uid := st.users[name], was.GetUid()
 		lose := func(right policy.Right, gid uint32) {
@@ -87,11 +85,8 @@ func (st *state) losses(old, next *dcpb.AuthRules, serial uint64) (lost []*dcpb.
 				lose(policy.RightGID, gid)
 			}
 		}
-		mayHost := func(rules *policy.Rules, admins []string) bool {
-			d := rules.DecideUser(uid, dc.VerbAdmin, "jobs")
-			return d.Allow || d.Rule == nil && slices.Contains(admins, name)
-		}
-		if mayHost(rulesBefore, st.before.admins) && !mayHost(rulesNow, admins) {
+		mayHost := func(rules *policy.Rules) bool { return rules.DecideUser(uid, dc.VerbAdmin, "jobs").Allow }
+		if mayHost(rulesBefore) && !mayHost(rulesNow) {
 			lose(policy.RightHost, 0)
 		}
 		if slices.Contains(st.before.admins, name) && !slices.Contains(admins, name) {
@@ -99,4 +94,14 @@ func (st *state) losses(old, next *dcpb.AuthRules, serial uint64) (lost []*dcpb.
 		}
 	}
 	return lost
+}
+
+// allEnabled returns the rules as they would be if no user were disabled, which only holds a user's jobs back.
+func allEnabled(m *dcpb.AuthRules, users map[string]*command.MetaUser, admins []string) *policy.Rules {
+	adminRule := &dcpb.AuthRule{Verbs: []string{string(dc.VerbAdmin)}}
+	for _, name := range admins {
+		adminRule.Uids = append(adminRule.Uids, users[name].GetUid())
+	}
+	written := slices.DeleteFunc(slices.Clone(m.Rules), func(r *dcpb.AuthRule) bool { return r.Line == 0 })
+	return cache.Compile(&dcpb.AuthRules{Version: 1, Rules: append(written, adminRule)})
 }
