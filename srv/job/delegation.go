@@ -54,6 +54,9 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 	if by, err = t.submitter(p); err != nil {
 		return by, nil, err
 	}
+	if err := t.cfg.refreshRules(ctx, p); err != nil {
+		return by, nil, err
+	}
 	file := tree
 	if name != "" {
 		file = pathOf(name, "spec")

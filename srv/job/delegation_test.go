@@ -21,6 +21,8 @@ import (
 type authority struct {
 	mu      sync.Mutex
 	rules   *policy.Rules
+	newer   *policy.Rules            // what Refresh fetches, if set
+	cutOff  bool                     // Refresh fails
 	members map[dc.NodeID]job.Member // of those that differ from the usual
 	audited []string
 }

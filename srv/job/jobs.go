@@ -76,6 +76,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err := t.admitName(ctx, p, c); err != nil {
 		return nil, err
 	}
+	if err := t.digestSubject(c); err != nil {
+		return nil, err
+	}
 	return &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
 }
 

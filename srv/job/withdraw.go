@@ -1,7 +1,9 @@
 package job
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"maps"
 	"slices"
 
@@ -9,6 +11,9 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/job"
 )
 
 // This file makes live jobs follow the rights of their users (docs/design/auth.md#jobs-and-withdrawn-rights).
@@ -77,6 +82,41 @@ func judge(rules *policy.Rules, j *scheduler.Job) (held, void string) {
 		}
 	}
 	return held, void
+}
+
+// digestSubject makes the same spec from another administrator an update that replaces the tasks. Otherwise they would
+// keep the rights of the first one, and be killed when those are withdrawn. Only root's jobs have several subjects.
+func (t *term) digestSubject(c *command.JobsSubmit) error {
+	if c.Owner.Uid != 0 || t.cfg.Format013.Check() != nil {
+		return nil
+	}
+	subject := c.Version.Delegation.GetSubject()
+	return t.replica.Local(func(rd storage.Reader) error {
+		plain := subject == 0
+		if j := job.ByName(rd, c.Name); j != nil && !j.Ended() { // its digest may be from 0.12, without the subject
+			plain = job.Spec(rd, j.Id, j.Effective).GetDelegation().GetSubject() == subject &&
+				bytes.Equal(job.Digest(rd, j), c.Shape.Digest)
+		}
+		if !plain {
+			c.Shape.Digest = binary.BigEndian.AppendUint32(c.Shape.Digest, subject)
+		}
+		return nil
+	})
+}
+
+// refreshRules makes this node's rules at least as new as the login that gives p its rights. With older ones, a job
+// would be killed for the withdrawal of a right that its user has got back.
+func (c *Config) refreshRules(ctx context.Context, p dc.Principal) error {
+	auth, ok := c.Auth.(interface{ Refresh(context.Context) error })
+	v := via(p)
+	needsLogin := c.Auth.Rules().Enforce() || v.Worker || v.Unchecked || v.Admin
+	if !ok || p.Job != "" || v.Login == 0 || !needsLogin || c.Format013.Check() != nil {
+		return nil
+	}
+	if err := auth.Refresh(ctx); err != nil {
+		return dc.Errorf(dc.Unavailable, "", "", "cannot confirm the rights of %s with the meta group: %v", v.User, err)
+	}
+	return nil
 }
 
 // withdrawalSeen gives the serial of the latest withdrawal that the rights of a submitter take into account.

@@ -249,3 +249,8 @@ func (j *openJob) fire(dueMs int64) {
 	j.Child = j.s.create(c, j.LastRun).Id
 	j.tell("fired", fmt.Sprintf("run %d", j.LastRun))
 }
+
+// Digest is the digest of a job's latest version. A submission with the same one leaves the tasks alone.
+func Digest(r storage.Reader, j *work.Job) []byte {
+	return load[work.Shape](r, key(rowShape, j.Id, uint64(j.Version))).GetDigest()
+}
