@@ -245,3 +245,17 @@ func delayCommit(inline string, sent chan<- struct{}, arrive <-chan struct{}) da
 		return deliver(ctx)
 	}
 }
+
+func TestATruncateOvertakesWritesBeyondTheOldEnd(t *testing.T) { // not parallel: a fork's close would publish
+	c := datatest.New(t, 3)
+	a, b := mount(t, c, 2), mount(t, c, 1)
+	write(t, b+"/f", pattern(100))
+	fd := open(t, a+"/f", unix.O_WRONLY, 0)
+	check(t, pwrite(fd, pattern(100), 100))
+	c.Deafen(2, true)
+	defer c.Deafen(2, false)
+	write(t, b+"/f", "new")
+	c.Deafen(2, false)
+	wantErr(t, unix.Fsync(fd), unix.ESTALE)
+	wantContent(t, b+"/f", "new")
+}
