@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
@@ -248,5 +249,27 @@ func TestAFullDiskSparesTheTrashThatWouldFreeNothing(t *testing.T) {
 			wantErr(t, os.WriteFile(a+"/more", []byte(pattern(40*dc.MiB)), 0o644), unix.ENOSPC)
 			wantTrash(t, a, "cloned linked snapped")
 		})
+	}
+}
+
+func TestAFullDiskLooksBeyondManyEntriesThatFreeNothing(t *testing.T) {
+	t.Parallel()
+	const links = 16_400 // more than one look at the trash finds
+	a := smallDisk(t)
+	write(t, a+"/kept", "")
+	var removals errgroup.Group
+	removals.SetLimit(16)
+	for i := range links {
+		removals.Go(func() error {
+			name := fmt.Sprint(a, "/", i)
+			return errors.Join(os.Link(a+"/kept", name), unix.Unlink(name))
+		})
+	}
+	check(t, removals.Wait())
+	write(t, a+"/large", pattern(40*dc.MiB))
+	check(t, os.Remove(a+"/large"))
+	writeWhenThereIsRoom(t, a+"/new", pattern(40*dc.MiB))
+	if left := len(list(t, a+"/.dc/trash")); left != links {
+		t.Errorf("%d entries are left in the trash, want %d", left, links)
 	}
 }

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"math"
@@ -76,7 +77,7 @@ func (k *trashKeeper) findExpired(rd storage.Reader, now int64) []*command.DataE
 			continue
 		}
 		if data.Abandoned(trash) {
-			if k.due = now; found.scan(rd, ino, never) == never {
+			if k.due = now; found.scan(rd, ino, nil, never) == never {
 				found = append(found, &command.DataExpire{Trash: trash.Ino})
 			}
 			continue
@@ -84,7 +85,7 @@ func (k *trashKeeper) findExpired(rd storage.Reader, now int64) []*command.DataE
 		kept := trash.TrashAgeNs + int64(file.TrashWindow(time.Duration(trash.TrashAgeNs)))
 		oldest := before[ino]
 		if oldest+kept <= now {
-			oldest = found.scan(rd, ino, now-kept)
+			oldest = found.scan(rd, ino, nil, now-kept)
 		}
 		if oldest != never {
 			k.oldest[ino] = min(oldest, now)
@@ -97,14 +98,20 @@ func (k *trashKeeper) findExpired(rd storage.Reader, now int64) []*command.DataE
 // oldestEntries collects the trashPage oldest entries of some trashes.
 type oldestEntries []*command.DataExpire
 
-// scan adds the entries of a trash that were removed up to a time. It returns the time of the oldest of all, or never.
-func (all *oldestEntries) scan(rd storage.Reader, trash file.Ino, upTo int64) (oldest int64) {
+// scan adds the entries of a trash that come after another, if that is not nil, and were removed up to a time. It
+// returns the time of the oldest of all, or never.
+func (all *oldestEntries) scan(
+	rd storage.Reader, trash file.Ino, after *command.DataExpire, upTo int64,
+) (oldest int64) {
 	oldest = never
 	for name, e := range data.Entries(rd, trash, "") {
-		if oldest = min(oldest, e.Removed); e.Removed > upTo {
+		if oldest = min(oldest, e.Removed); e.Removed > upTo || e.Removed < after.GetRemoved() {
 			continue
 		}
 		c := &command.DataExpire{Trash: uint64(trash), Name: []byte(name), Ino: e.Ino, Removed: e.Removed}
+		if after != nil && compareEntries(c, after) <= 0 {
+			continue
+		}
 		if *all = append(*all, c); len(*all) >= 2*trashPage {
 			*all = all.sorted()
 		}
@@ -112,8 +119,13 @@ func (all *oldestEntries) scan(rd storage.Reader, trash file.Ino, upTo int64) (o
 	return oldest
 }
 
+// compareEntries orders entries by age.
+func compareEntries(a, b *command.DataExpire) int {
+	return cmp.Or(cmp.Compare(a.Removed, b.Removed), cmp.Compare(a.Trash, b.Trash), bytes.Compare(a.Name, b.Name))
+}
+
 func (all oldestEntries) sorted() []*command.DataExpire {
-	slices.SortFunc(all, func(a, b *command.DataExpire) int { return cmp.Compare(a.Removed, b.Removed) })
+	slices.SortFunc(all, compareEntries)
 	return all[:min(len(all), trashPage)]
 }
 

@@ -38,6 +38,10 @@ type trashRound struct {
 	bytes     int64     // how much it was to free
 	restUntil time.Time // of the next look, if it found nothing to delete
 
+	// Until the next look at all entries, only those are weighed that are newer than spared.
+	spared      *command.DataExpire
+	sparedUntil time.Time
+
 	lastName int64                        // when it may last have removed a name, in Unix nanoseconds
 	garbage  map[dc.NodeID][]file.BlockID // the first blocks to be deleted after its purge; nil before that
 }
@@ -58,9 +62,16 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 	if lately(file.TrashWait, state.emptied.Load()) {
 		size = min(4*k.round.bytes, maxRoundBytes)
 	}
-	entries, err := k.oldestOfSize(ctx, size)
+	var after *command.DataExpire
+	if began.Before(k.round.sparedUntil) {
+		after = k.round.spared
+	}
+	entries, last, err := k.oldestOfSize(ctx, after, size)
 	if len(entries) == 0 {
-		k.round.restUntil = time.Now().Add(max(roundRest, trashRest*time.Since(began)))
+		rest := time.Now().Add(max(roundRest, trashRest*time.Since(began)))
+		if k.round.restUntil = rest; after == nil {
+			k.round.spared, k.round.sparedUntil, k.round.restUntil = last, rest, time.Now().Add(roundRest)
+		}
 		if err == nil {
 			state.futile.Store(applied)
 		}
@@ -121,31 +132,35 @@ func (k *trashKeeper) collecting(rd storage.Reader) bool {
 
 // oldestOfSize returns the oldest entries whose deletion frees some bytes together. It leaves out those that free
 // nothing, because snapshots, other names, other files or open descriptors keep all that they have. After an error it
-// goes on with the next entry.
-func (k *trashKeeper) oldestOfSize(ctx context.Context, sizeBytes int64) (chosen []*command.DataExpire, err error) {
-	var entries oldestEntries
-	err = k.r.Local(func(rd storage.Reader) error {
-		for _, trash := range data.Trashes(rd) {
-			entries.scan(rd, trash, never)
-		}
-		return nil
-	})
-	entries = entries.sorted()
-	plan := &roomPlan{left: sizeBytes, chosen: map[int]bool{}, shared: map[string]*sharedSpace{}}
+// goes on with the next entry. It begins after an entry, unless that is nil. last is the newest that it has weighed.
+func (k *trashKeeper) oldestOfSize(
+	ctx context.Context, after *command.DataExpire, sizeBytes int64,
+) (chosen []*command.DataExpire, last *command.DataExpire, err error) {
+	plan := &roomPlan{left: sizeBytes, chosen: map[*command.DataExpire]bool{}, shared: map[string]*sharedSpace{}}
 	local := k.s.newCollector(k.r, &unreviewed{})
-	for i := 0; i < len(entries) && plan.left > 0 && ctx.Err() == nil; i++ {
-		err = cmp.Or(err, k.weigh(ctx, local, plan, i, entries[i]))
+	needed := func() bool { return plan.left > 0 && ctx.Err() == nil }
+	last = after
+	for more := true; more && needed(); {
+		var entries oldestEntries
+		err = cmp.Or(err, k.r.Local(func(rd storage.Reader) error {
+			for _, trash := range data.Trashes(rd) {
+				entries.scan(rd, trash, last, never)
+			}
+			return nil
+		}))
+		entries = entries.sorted()
+		for i := 0; i < len(entries) && needed(); i++ {
+			last, err = entries[i], cmp.Or(err, k.weigh(ctx, local, plan, entries[i]))
+		}
+		more = len(entries) == trashPage && len(plan.chosen) < trashPage
 	}
-	for _, i := range slices.Sorted(maps.Keys(plan.chosen)) {
-		chosen = append(chosen, entries[i])
-	}
-	return chosen, err
+	return slices.SortedFunc(maps.Keys(plan.chosen), compareEntries), last, err
 }
 
-// A roomPlan chooses entries, which it knows by their positions.
+// A roomPlan chooses entries.
 type roomPlan struct {
 	left   int64 // bytes that are still to be freed
-	chosen map[int]bool
+	chosen map[*command.DataExpire]bool
 	shared map[string]*sharedSpace
 	silent [file.MaxGroups]bool // groups that are not asked again
 }
@@ -153,10 +168,10 @@ type roomPlan struct {
 // A sharedSpace is a block or inode of which some entries have a part of the references.
 type sharedSpace struct {
 	part    float64
-	entries []int
+	entries []*command.DataExpire
 }
 
-func (p *roomPlan) add(entry int, page *dcpb.DataReclaimableReply) {
+func (p *roomPlan) add(entry *command.DataExpire, page *dcpb.DataReclaimableReply) {
 	if page.Bytes > 0 {
 		p.left, p.chosen[entry] = p.left-page.Bytes, true
 	}
@@ -170,15 +185,15 @@ func (p *roomPlan) add(entry int, page *dcpb.DataReclaimableReply) {
 			continue
 		}
 		p.left -= m.Bytes
-		for _, i := range space.entries {
-			p.chosen[i] = true
+		for _, e := range space.entries {
+			p.chosen[e] = true
 		}
 		delete(p.shared, string(m.Key))
 	}
 }
 
 // weigh adds an entry to the plan, page by page, until that has enough.
-func (k *trashKeeper) weigh(ctx context.Context, local *collector, p *roomPlan, i int, e *command.DataExpire) error {
+func (k *trashKeeper) weigh(ctx context.Context, local *collector, p *roomPlan, e *command.DataExpire) error {
 	top := &dcpb.DataStop{Ino: e.Ino}
 	err := k.r.Local(func(rd storage.Reader) error {
 		top.Leaf = !data.NamesDir(rd, file.Ino(e.Trash), e.Name)
@@ -196,7 +211,7 @@ func (k *trashKeeper) weigh(ctx context.Context, local *collector, p *roomPlan, 
 		if err != nil {
 			return err
 		}
-		p.add(i, page)
+		p.add(e, page)
 		stops = append(stops[:from], page.Rest...)
 	}
 	return nil
