@@ -166,7 +166,7 @@ func (d *Data) UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context,
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if f := k.fileLocked(ino); f != nil && len(f.held) > 0 {
-		ctx = context.WithValue(ctx, fileSessionKey{}, f.s)
+		ctx = context.WithValue(ctx, fileSessionKey{}, heldLocks{f, f.losses})
 	}
 	lost = k.lost[ino]
 	delete(k.lost, ino)
@@ -175,16 +175,26 @@ func (d *Data) UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context,
 
 type fileSessionKey struct{}
 
+// heldLocks stands for the locks of a file until they are lost.
+type heldLocks struct {
+	file   *lockedFile
+	losses int
+}
+
 // whileLocked bounds one attempt of a change; see UnderLocks.
 func whileLocked(ctx context.Context) (context.Context, context.CancelFunc, error) {
-	s, ok := ctx.Value(fileSessionKey{}).(*fileSession)
+	held, ok := ctx.Value(fileSessionKey{}).(heldLocks)
 	if !ok {
 		return ctx, func() {}, nil
 	}
+	s := held.file.s
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	if err := s.checkLocked(); err != nil {
 		return nil, nil, err
+	}
+	if held.file.losses != held.losses {
+		return nil, nil, dc.Errorf(dc.Stale, "lock", held.file.ino.String(), "a new leader has refused the file's locks")
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.until-s.k.d.cfg.Clock())
 	return ctx, cancel, nil

@@ -19,6 +19,7 @@ type lockedFile struct {
 	turn chan struct{} // holds a token while a request about the file is under way
 
 	users   int
+	losses  int // how often a leader has refused its locks
 	held    file.Locks
 	places  map[uint64]bool // in the leader's queue
 	doubt   bool            // the leader may know of other locks or places than these

@@ -73,6 +73,20 @@ func (s *fileSession) loseLocked(why string) {
 	s.endLocked(dc.Errorf(dc.Stale, "lock", "", "this node's locks of files are lost: %s", why))
 }
 
+// loseFileLocked gives up the locks of a file that a new leader has refused.
+func (s *fileSession) loseFileLocked(ino file.Ino) {
+	f := s.files[ino]
+	if f == nil || len(f.held) == 0 {
+		return
+	}
+	s.k.d.c.cfg.Log.Warn("this node's locks of a file are lost: the new leader has refused them", "inode", uint64(ino))
+	s.ranges -= len(f.held)
+	s.k.lost[ino], f.held = true, nil
+	if f.losses++; f.users == 0 && !f.doubt {
+		delete(s.files, ino)
+	}
+}
+
 func (s *fileSession) endLocked(err error) {
 	if s.err != nil {
 		return
@@ -157,7 +171,7 @@ func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, erro
 	q := &dcpb.DataKeepLocksRequest{Header: h, Session: s.id, Epoch: s.epoch, Settled: s.settled, Register: s.epoch == 0}
 	if !q.Register && !s.claimed {
 		s.number++
-		q.Claim, q.Number = true, s.number
+		q.Claim, q.Number, q.Divisible = true, s.number, true
 		for _, f := range s.files {
 			if f.undelegateLocked(); f.doubt {
 				nudge(s.doubts)
@@ -184,6 +198,9 @@ func (s *fileSession) kept(sent time.Duration, out *dcpb.DataKeepLocksReply, err
 	case len(s.files) == 0 && sent-s.used > file.LockIdle:
 		s.resignLocked()
 	default:
+		for _, ino := range out.Refused {
+			s.loseFileLocked(file.Ino(ino))
+		}
 		s.until, s.epoch, s.claimed = sent+file.LockTTL, out.Epoch, out.Known
 		if !s.claimed {
 			s.unknownLocked()

@@ -121,7 +121,11 @@ func shrink(ctx context.Context, r replica.Replica, who *command.DataCaller, now
 	for wait := (backoff{}); ; {
 		many := false
 		err := r.View(ctx, func(rd storage.Reader) error {
-			many = data.LoadShare(rd).Has(file.Ino(set.Ino).Slot()) && data.ManyBeyond(rd, file.Ino(set.Ino), set.GetSize())
+			ino := file.Ino(set.Ino)
+			if many = data.LoadShare(rd).Has(ino.Slot()) && data.ManyBeyond(rd, ino, set.GetSize()); many {
+				in, err := data.Inode(rd, ino)
+				many = err != nil || set.GetSize() <= in.Size // a file that grows keeps what fallocate has reserved
+			}
 			return nil
 		})
 		if err != nil || !many {

@@ -1,28 +1,37 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 )
 
-// claimsAtOnce is how many files of a worker's claim are checked at a time.
-const claimsAtOnce = 16
+const (
+	claimsAtOnce = 16              // files of a worker's claim that are checked at a time
+	claimTimeout = 2 * time.Second // for one of them; below the time for which the worker waits for an answer
+)
 
-// checkKeepLocks ends the session of a worker that claims a lock which nobody there could take. A refusal would leave
-// the leader waiting for that session.
+// checkKeepLocks refuses the files of a worker's claim that nobody there could lock. If the worker cannot give up
+// single files it ends the session, since an error would leave the leader waiting for that.
 func (s *Service) checkKeepLocks(ctx context.Context, c *guard.Call, q *dcpb.DataKeepLocksRequest) error {
 	if len(q.Held) == 0 {
 		return nil
 	}
 	err := c.Busy(ctx)
 	if err == nil && q.Claim && !s.knowsLocks(c, q) {
-		err = s.checkClaimedFiles(ctx, c, q.Held)
+		if q.Refused, err = s.refusedFiles(ctx, c, q.Held); err == nil && len(q.Refused) > 0 && !q.Divisible {
+			err = dc.Denied
+		}
 	}
 	if !errors.Is(err, dc.Denied) {
 		return err
@@ -46,22 +55,47 @@ func (s *Service) knowsLocks(c *guard.Call, q *dcpb.DataKeepLocksRequest) bool {
 	return se.claimed
 }
 
-// checkClaimedFiles requires of each file that one of the worker's logins or jobs could lock it now.
-func (s *Service) checkClaimedFiles(ctx context.Context, c *guard.Call, held []*dcpb.DataFileLock) error {
+// refusedFiles returns the files that none of the worker's logins or jobs could lock now, or whose group does not tell.
+func (s *Service) refusedFiles(ctx context.Context, c *guard.Call, held []*dcpb.DataFileLock) ([]uint64, error) {
 	users, err := c.Users(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	checks, ctx := errgroup.WithContext(ctx)
+	var (
+		checks  errgroup.Group
+		silent  [file.MaxGroups]atomic.Bool
+		mu      sync.Mutex
+		refused []uint64
+	)
+	check := func(ino uint64) error {
+		ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+		defer cancel()
+		group := &silent[0]
+		if s.cfg.Groups != nil {
+			group = &silent[s.cfg.Groups.GroupOf(file.Ino(ino).Slot())]
+		}
+		if !group.Load() {
+			err := s.allowAny(ctx, *c, users, ino)
+			if err == nil || ctx.Err() == nil && !errors.Is(err, dc.Denied) {
+				return err
+			}
+			group.CompareAndSwap(false, ctx.Err() != nil)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		refused = append(refused, ino)
+		return nil
+	}
 	checks.SetLimit(claimsAtOnce)
 	seen := map[uint64]bool{}
 	for _, l := range held {
 		if !seen[l.GetIno()] {
 			seen[l.GetIno()] = true
-			checks.Go(func() error { return s.allowAny(ctx, *c, users, l.GetIno()) })
+			checks.Go(func() error { return check(l.GetIno()) })
 		}
 	}
-	return checks.Wait()
+	err = cmp.Or(checks.Wait(), ctx.Err())
+	return refused, err
 }
 
 // allowAny lets a file pass that has no path any more, since nobody can open it.

@@ -94,7 +94,7 @@ func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
 		wait(t, "an answer", func() bool { out, err = g.c.Service.KeepLocks(ctx, q); return err == nil })
 		return out
 	}
-	for _, session := range []uint64{1, 2} {
+	for _, session := range []uint64{1, 2, 3} {
 		keep(&dcpb.DataKeepLocksRequest{Session: session, Register: true})
 	}
 	g.c.Meta.Resign()
@@ -106,6 +106,18 @@ func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
 		if out.Known != (ino == public) || out.Lost != (ino == private) {
 			t.Errorf("the claim of session %d is answered with %v", session, out)
 		}
+	}
+	held := []*dcpb.DataFileLock{{Ino: uint64(public), Start: 1, End: 1}, {Ino: uint64(private)}}
+	claim := func(number uint64, held []*dcpb.DataFileLock) *dcpb.DataKeepLocksReply {
+		return keep(&dcpb.DataKeepLocksRequest{
+			Session: 3, Epoch: epoch, Claim: true, Divisible: true, Number: number, Held: held,
+		})
+	}
+	if out := claim(1, held); out.Known || out.Lost || len(out.Refused) != 1 || out.Refused[0] != uint64(private) {
+		t.Errorf("a claim of both files is answered with %v", out)
+	}
+	if out := claim(2, held[:1]); !out.Known || len(out.Refused) > 0 {
+		t.Errorf("the claim of the rest is answered with %v", out)
 	}
 }
 
@@ -127,4 +139,25 @@ func TestCommandsOf013WaitForItsGate(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestAGrowingTruncateKeepsManyReservedExtents(t *testing.T) {
+	t.Parallel()
+	const extents = 1100
+	g, ctx := newGuardedTree(t), t.Context()
+	f := g.make("f", file.Regular|0o644)
+	for first := int64(0); first < extents; first += 100 {
+		l, err := g.d.WriteBlock(ctx, f, []byte{0})
+		g.must(err)
+		c := file.Commit{Ino: f, Blocks: []file.Location{l}, KeepSize: true}
+		for i := range int64(100) {
+			c.Pieces = append(c.Pieces, file.Piece{Off: 10 + 2*(first+i), Len: 1, Block: l.Block})
+		}
+		_, err = g.d.Commit(ctx, c)
+		g.must(err)
+	}
+	a, err := g.d.SetAttr(ctx, f, file.SetAttr{Size: new(int64(5))})
+	if g.must(err); a.Size != 5 || a.Allocated != extents {
+		t.Errorf("the size is %d, and %d bytes are allocated", a.Size, a.Allocated)
+	}
 }

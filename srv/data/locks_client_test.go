@@ -200,3 +200,27 @@ func TestADowngradeThatIsNotAnsweredHasHappened(t *testing.T) {
 		is(t, c.Client(1).Lock(t.Context(), l, true), nil)
 	})
 }
+
+func TestAMountLosesOnlyTheLocksThatANewLeaderRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const kept, refused = 7, 8
+		guard := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if q, ok := request.(*dcpb.DataKeepLocksRequest); ok && len(q.Held) == 2 {
+				q.Refused = []uint64{refused}
+			}
+			return deliver(ctx)
+		}
+		c, ctx := datatest.New(t, 3, datatest.Through(guard)), t.Context()
+		is(t, c.Client(1).Lock(ctx, wholeFile(kept), false), nil)
+		is(t, c.Client(1).Lock(ctx, wholeFile(refused), false), nil)
+		c.Meta.Resign()
+		c.Meta.Lead()
+		is(t, c.Client(2).Lock(ctx, wholeFile(refused), true), nil)
+		is(t, c.Client(2).Lock(ctx, wholeFile(kept), false), dc.Again)
+		for _, ino := range []file.Ino{kept, refused} {
+			if _, lost := c.Client(1).UnderLocks(ctx, ino); lost != (ino == refused) {
+				t.Errorf("file %d: lost is %v", ino, lost)
+			}
+		}
+	})
+}

@@ -109,6 +109,9 @@ func (l *locks) keep(
 	}
 	se.settled = max(se.settled, q.Settled)
 	if q.Claim && q.Epoch == epoch && q.Number > se.claim {
+		if len(q.Refused) > 0 {
+			return &dcpb.DataKeepLocksReply{Epoch: epoch, Refused: q.Refused}, nil
+		}
 		held := make([]file.Lock, 0, len(q.Held))
 		for _, h := range q.Held {
 			if err := l.checkRestated(ctx, se, file.Ino(h.GetIno())); err != nil {

@@ -6357,7 +6357,9 @@ type DataKeepLocksRequest struct {
 	Claim         bool                   `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`       // held is all that it holds
 	End           bool                   `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
 	Held          []*DataFileLock        `protobuf:"bytes,8,rep,name=held,proto3" json:"held,omitempty"`
-	Number        uint64                 `protobuf:"varint,9,opt,name=number,proto3" json:"number,omitempty"` // of the claim
+	Number        uint64                 `protobuf:"varint,9,opt,name=number,proto3" json:"number,omitempty"`           // of the claim
+	Divisible     bool                   `protobuf:"varint,10,opt,name=divisible,proto3" json:"divisible,omitempty"`    // the mount understands DataKeepLocksReply.refused
+	Refused       []uint64               `protobuf:"varint,11,rep,packed,name=refused,proto3" json:"refused,omitempty"` // set by the leader's guard, for that reply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6455,11 +6457,26 @@ func (x *DataKeepLocksRequest) GetNumber() uint64 {
 	return 0
 }
 
+func (x *DataKeepLocksRequest) GetDivisible() bool {
+	if x != nil {
+		return x.Divisible
+	}
+	return false
+}
+
+func (x *DataKeepLocksRequest) GetRefused() []uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return nil
+}
+
 type DataKeepLocksReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Known         bool                   `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"` // the session takes part in this epoch
-	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"`   // it has ended, and with it its locks
+	Known         bool                   `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"`            // the session takes part in this epoch
+	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"`              // it has ended, and with it its locks
+	Refused       []uint64               `protobuf:"varint,4,rep,packed,name=refused,proto3" json:"refused,omitempty"` // files whose locks are lost; the session must claim again without them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6513,6 +6530,13 @@ func (x *DataKeepLocksReply) GetLost() bool {
 		return x.Lost
 	}
 	return false
+}
+
+func (x *DataKeepLocksReply) GetRefused() []uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return nil
 }
 
 type DataLocksRequest struct {
@@ -8568,7 +8592,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06queued\x18\x04 \x01(\bR\x06queued\x12/\n" +
 	"\bconflict\x18\x05 \x01(\v2\x13.dc.v1.DataFileLockR\bconflict\x12\x1c\n" +
 	"\tdelegated\x18\x06 \x01(\bR\tdelegated\x12\x1a\n" +
-	"\brecalled\x18\a \x01(\x04R\brecalled\"\x8c\x02\n" +
+	"\brecalled\x18\a \x01(\x04R\brecalled\"\xc4\x02\n" +
 	"\x14DataKeepLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -8578,11 +8602,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05claim\x18\x06 \x01(\bR\x05claim\x12\x10\n" +
 	"\x03end\x18\a \x01(\bR\x03end\x12'\n" +
 	"\x04held\x18\b \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12\x16\n" +
-	"\x06number\x18\t \x01(\x04R\x06number\"T\n" +
+	"\x06number\x18\t \x01(\x04R\x06number\x12\x1c\n" +
+	"\tdivisible\x18\n" +
+	" \x01(\bR\tdivisible\x12\x18\n" +
+	"\arefused\x18\v \x03(\x04R\arefused\"n\n" +
 	"\x12DataKeepLocksReply\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05known\x18\x02 \x01(\bR\x05known\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"O\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\x12\x18\n" +
+	"\arefused\x18\x04 \x03(\x04R\arefused\"O\n" +
 	"\x10DataLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x98\x01\n" +
