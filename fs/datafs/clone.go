@@ -60,7 +60,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
 	}
 	if err == nil && to.sync {
-		err = to.fsync(ctx)
+		err = to.fsync(ctx, cancel, &in.InHeader)
 	}
 	return uint32(n), f.status(ctx, err)
 }

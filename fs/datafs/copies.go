@@ -6,6 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -29,11 +32,57 @@ type Replicator interface {
 type copyChecks struct {
 	doubts uint64 // counts what may have given the file a block with one copy
 	passed uint64 // doubts+1 as of the last check that found none
+	moved  uint64 // doubts as of the last sign that blocks may have lost copies, which n.content would not show
 }
 
-// awaitCopies returns when each published block is on two nodes, unless the file is to have one copy. It goes on
+// noteMoveLocked comes before attributes that are not the answer to a commit of this node replace n.last.
+func (n *inode) noteMoveLocked(a file.Attr) {
+	if n.last.Ino != 0 && (a.Ctime != n.last.Ctime || a.Layout != n.last.Layout) {
+		n.copies.doubts++
+		n.copies.moved = n.copies.doubts
+	}
+}
+
+// A copyWait is the part of a process's fsync that waits for copies.
+type copyWait struct {
+	*inode
+	door      *synth.Door
+	interrupt <-chan struct{}
+	request   *fuse.InHeader
+
+	caller     context.Context // made after an interrupt; it ends if the signal asks the process to stop
+	stopCaller context.CancelFunc
+}
+
+// abandoned returns an error if the caller has been asked to stop, or the daemon. Other signals do not end the wait,
+// because few programs retry an fsync.
+func (n *copyWait) abandoned() error {
+	const unlimited = 365 * 24 * time.Hour // without a deadline, every signal would end it
+	if n.fs.stopping.Load() {
+		return dc.Errorf(dc.Unavailable, "fsync", n.ino.String(), "the daemon stops, and some blocks have one copy")
+	}
+	select {
+	case <-n.interrupt:
+	default:
+		return nil
+	}
+	if n.caller == nil {
+		n.caller, n.stopCaller = n.door.Context(n.interrupt, n.request, unlimited)
+	}
+	if err := n.caller.Err(); err != nil {
+		return dc.Wrap(err, "fsync", n.ino.String())
+	}
+	return nil
+}
+
+// run returns when each published block is on two nodes, unless the file is to have one copy. It goes on
 // beyond the deadline of ctx for as long as copies are being made.
-func (n *inode) awaitCopies(ctx context.Context) error {
+func (n *copyWait) run(ctx context.Context) error {
+	defer func() {
+		if n.stopCaller != nil {
+			n.stopCaller()
+		}
+	}()
 	service, ok := n.fs.cfg.Service.(Replicator)
 	if !ok || !service.CanReplicate() {
 		return nil
@@ -43,7 +92,7 @@ func (n *inode) awaitCopies(ctx context.Context) error {
 	checks := n.copies
 	n.mu.Unlock()
 	if err == nil && several && checks.passed != checks.doubts+1 {
-		if err = n.awaitPages(ctx, service); err == nil {
+		if err = n.awaitPages(ctx, service, checks.moved > 0 && checks.moved >= checks.passed); err == nil {
 			n.mu.Lock()
 			n.copies.passed = max(n.copies.passed, checks.doubts+1)
 			n.mu.Unlock()
@@ -56,14 +105,14 @@ func (n *inode) awaitCopies(ctx context.Context) error {
 }
 
 // wantsSeveralCopies waits for a layout that is still being passed down from the file's directories.
-func (n *inode) wantsSeveralCopies(ctx context.Context) (several bool, err error) {
+func (n *copyWait) wantsSeveralCopies(ctx context.Context) (several bool, err error) {
 	if n.attr().Layout.Replicas() > 1 {
 		return true, nil
 	}
 	n.mu.Lock()
 	n.copies.doubts++
 	n.mu.Unlock()
-	err = pollCopies(ctx, func(ctx context.Context) (done bool, _ error) {
+	err = n.poll(ctx, func(ctx context.Context) (done bool, _ error) {
 		a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
 		several = a.Layout.Replicas() > 1
 		return several || err != nil || !n.fs.asksForSeveralCopies(ctx, a), err
@@ -94,12 +143,15 @@ func (f *FS) asksForSeveralCopies(ctx context.Context, a file.Attr) bool {
 	return false
 }
 
-// awaitPages waits for the blocks of all extents.
-func (n *inode) awaitPages(ctx context.Context, service Replicator) error {
+// awaitPages waits for the blocks of all extents. After a move it does not go by those that are known.
+func (n *copyWait) awaitPages(ctx context.Context, service Replicator, moved bool) error {
 	c, _ := n.known()
+	if moved {
+		c = nil
+	}
 	for from := int64(0); ; from = c.To {
 		if c == nil || from < c.From || from >= c.To {
-			err := pollCopies(ctx, func(ctx context.Context) (bool, error) {
+			err := n.poll(ctx, func(ctx context.Context) (bool, error) {
 				page, err := n.fs.cfg.Service.Content(ctx, n.ino, from)
 				c = &page
 				return true, err
@@ -121,11 +173,11 @@ func (n *inode) awaitPages(ctx context.Context, service Replicator) error {
 	}
 }
 
-func (n *inode) awaitBlocks(ctx context.Context, service Replicator, ids []file.BlockID) error {
+func (n *copyWait) awaitBlocks(ctx context.Context, service Replicator, ids []file.BlockID) error {
 	for len(ids) > 0 {
 		asked := ids[:min(len(ids), copiesAtOnce)]
 		var left []file.BlockID
-		err := pollCopies(ctx, func(ctx context.Context) (done bool, err error) {
+		err := n.poll(ctx, func(ctx context.Context) (done bool, err error) {
 			left, err = service.SingleCopies(ctx, n.ino, asked)
 			return len(left) < len(asked), err
 		})
@@ -136,6 +188,9 @@ func (n *inode) awaitBlocks(ctx context.Context, service Replicator, ids []file.
 		} else if err != nil {
 			return err
 		}
+		if err := n.abandoned(); err != nil && len(left) > 0 {
+			return err
+		}
 		ids = append(left, ids[len(asked):]...)
 	}
 	return nil
@@ -143,16 +198,16 @@ func (n *inode) awaitBlocks(ctx context.Context, service Replicator, ids []file.
 
 var errNoProgress = errors.New("no progress")
 
-// pollCopies repeats a step until it is done, for copiesTimeout. Each has a deadline of its own.
-func pollCopies(ctx context.Context, step func(context.Context) (done bool, _ error)) error {
+// poll repeats a step until it is done, for copiesTimeout. Each has a deadline of its own.
+func (n *copyWait) poll(ctx context.Context, step func(context.Context) (done bool, _ error)) error {
 	for began := time.Now(); time.Since(began) < copiesTimeout; time.Sleep(copiesPoll) {
-		if errors.Is(ctx.Err(), context.Canceled) {
-			return dc.Wrap(ctx.Err(), "fsync", "")
-		}
 		dc.Progress(ctx)
 		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
 		done, err := step(bounded)
 		if cancel(); done || err != nil {
+			return err
+		}
+		if err := n.abandoned(); err != nil {
 			return err
 		}
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -56,6 +58,19 @@ var waysOutOfScratch = map[string]func(t *testing.T, top string){
 	"rename of its directory while it is open": func(t *testing.T, top string) {
 		check(t, unix.Fsync(open(t, top+"/scratch/d/f", unix.O_RDWR, 0)))
 		check(t, os.Rename(top+"/scratch/d", top+"/keep/d"))
+	},
+	"there and back while it is open": func(t *testing.T, top string) {
+		check(t, os.Mkdir(top+"/keep/d", 0o755))
+		write(t, top+"/keep/d/f", pattern(100_000))
+		check(t, unix.Fsync(open(t, top+"/keep/d/f", unix.O_RDWR, 0)))
+		check(t, os.Rename(top+"/keep/d/f", top+"/scratch/g"))
+		end := time.Now().Add(time.Minute)
+		for ; singleCopies(t, top+"/scratch", "g") == 0; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("the surplus copies stay")
+			}
+		}
+		check(t, os.Rename(top+"/scratch/g", top+"/keep/d/f"))
 	},
 	"clone": func(t *testing.T, top string) { check(t, ctl(top+"/keep", "clone ../scratch/d d")) },
 	"restore from a snapshot": func(t *testing.T, top string) {
@@ -116,4 +131,50 @@ func TestFsyncDoesNotWaitForTheCopiesOfOtherFiles(t *testing.T) {
 	if n := singleCopies(t, a+"/d", last); n > 0 {
 		t.Errorf("after fsync, %d extents are on one node", n)
 	}
+}
+
+func TestAWaitForCopiesCanBeEnded(t *testing.T) { // not parallel: it forks
+	var stuck atomic.Bool
+	asked := make(chan struct{}, 1)
+	c := datatest.New(t, 3, datatest.Care(-1), datatest.Through(
+		func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			switch request.(type) {
+			case *dcpb.BlockFetchRequest:
+				if stuck.Load() {
+					return dc.Errorf(dc.Busy, "", "", "not yet")
+				}
+			case *dcpb.DataLocateRequest:
+				select {
+				case asked <- struct{}{}:
+				default:
+				}
+			}
+			return deliver(ctx)
+		}))
+	a, files := mountRoom(t, c.Client(1), 1)
+	check(t, os.Mkdir(a+"/scratch", 0o755))
+	check(t, ctl(a+"/scratch", "replicas 1"))
+	write(t, a+"/scratch/f", pattern(100_000))
+	stuck.Store(true)
+	check(t, os.Rename(a+"/scratch/f", a+"/f"))
+	wantCause := func(cause string) {
+		t.Helper()
+		text, err := os.ReadFile(a + "/../.dc/errors")
+		if check(t, err); strings.Contains(string(text), "none has got") || !strings.Contains(string(text), cause) {
+			t.Errorf("the errors are %q, want %q and no timeout", text, cause)
+		}
+	}
+	cmd := exec.CommandContext(t.Context(), "sync", a+"/f")
+	check(t, cmd.Start())
+	select {
+	case <-asked:
+	case <-time.After(time.Minute):
+		t.Fatal("sync does not wait for a copy")
+	}
+	check(t, cmd.Process.Kill())
+	_ = cmd.Wait() // it was killed
+	wantCause("")
+	files.PrepareUnmount()
+	wantErr(t, unix.Fsync(open(t, a+"/f", unix.O_RDONLY, 0)), unix.EIO)
+	wantCause("the daemon stops")
 }

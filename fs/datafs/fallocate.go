@@ -69,12 +69,15 @@ func (n *inode) extend(ctx context.Context, size int64) error {
 
 // punchHole zeroes [off, end) and gives its room back.
 func (n *inode) punchHole(ctx context.Context, off, end int64, extend bool) error {
+	reserves := !extend && n.fs.cfg.Format013.Check() == nil && n.hasByteQuota(ctx)
 	return n.commitNow(ctx, func(a file.Attr) file.Commit {
 		var c file.Commit
 		if extend {
 			c.Size = end
 		}
-		if to := min(end, a.Size); to > off {
+		if reserves && end > a.Size && a.Allocated > 0 { // fillHoles may have put extents beyond the end
+			c.Pieces, c.KeepSize = []file.Piece{{Off: off, Len: end - off}}, true
+		} else if to := min(end, a.Size); to > off {
 			c.Pieces = []file.Piece{{Off: off, Len: to - off}}
 		}
 		return c

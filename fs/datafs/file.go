@@ -387,7 +387,7 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return 0, f.status(ctx, err)
 	}
 	if h.sync || in.Flags&unix.O_DSYNC != 0 {
-		if err := h.fsync(ctx); err != nil {
+		if err := h.fsync(ctx, cancel, &in.InHeader); err != nil {
 			return 0, f.status(ctx, err)
 		}
 	}
@@ -399,14 +399,24 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	who, _ := dc.PrincipalOf(ctx)
 	n, off, mapped := h.inode, int64(in.Offset), in.WriteFlags&fuse.WRITE_CACHE != 0
 	cached := in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 // only writes that bypass the cache name their lock owner
+	var conflict error                                // of some mapped page; the others are written
 	take := func() error {
+		var sums []sumChange
 		// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
-		return n.writeFrom(ctx, who, h, !mapped && in.Flags&unix.O_APPEND != 0, off, func() ([]byte, error) {
+		err := n.writeFrom(ctx, who, h, !mapped && in.Flags&unix.O_APPEND != 0, off, func() (p []byte, err error) {
 			if mapped {
-				return n.mergePages(ctx, h.view, off, data)
+				p, conflict, err = n.mergePages(ctx, h.view, off, data)
+				return p, err
+			}
+			if cached {
+				sums = n.sumsAfter(ctx, h.view, off, data)
 			}
 			return data, n.dropPrivileges(ctx, in.WriteFlags&fuse.WRITE_KILL_SUIDGID == 0)
 		})
+		if err == nil {
+			n.twins.changeSums(sums)
+		}
+		return err
 	}
 	if cached && !mapped && !h.view.guest {
 		return n.writeThroughPages(ctx, h.view, in.Pid, off, data, take)
@@ -420,7 +430,7 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 	if !cached || h.view.guest {
 		n.wroteAroundPages()
 	}
-	return nil
+	return conflict
 }
 
 // Flush implements fuse.RawFileSystem: a descriptor is closed, and what was written becomes visible on every node.
@@ -443,7 +453,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 }
 
 // Fsync implements fuse.RawFileSystem.
-func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
 		return st
@@ -451,7 +461,7 @@ func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
-	return f.status(ctx, h.fsync(ctx))
+	return f.status(ctx, h.fsync(ctx, cancel, &in.InHeader))
 }
 
 // Release implements fuse.RawFileSystem.

@@ -45,8 +45,8 @@ type Config struct {
 	Auth Auth
 	// Worker says that the daemon has no rights of its own, and does everything in the name of some user.
 	Worker bool
-	// Format013 says whether requests may have the fields that are new in 0.13.
-	Format013 dc.Gate
+	// Format013 says whether requests may have the fields that are new in 0.13. Default: they may.
+	Format013 *dc.Gate
 	// SpillDir is a directory on a local disk, for copies of mapped pages. Default: os.TempDir.
 	SpillDir string
 }
@@ -92,6 +92,7 @@ type shared struct {
 	trash      trashUse
 	quotas     quotaAccounts
 	blocks     *blockCache
+	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64
 	failed     atomic.Int64 // when an operation last got no answer, Unix nanoseconds; 0 once one did
@@ -110,6 +111,9 @@ var _ fuse.RawFileSystem = (*FS)(nil)
 func New(cfg Config) *FS {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Format013 == nil {
+		cfg.Format013 = new(dc.Gate)
 	}
 	if cfg.Door == nil {
 		cfg.Door = synth.NewDoor(cfg.Node, cfg.Log)

@@ -166,6 +166,7 @@ func (n *inode) learn(c *file.Content) {
 	if c.Attr.Version < n.last.Version {
 		return
 	}
+	n.noteMoveLocked(c.Attr)
 	n.last, n.content, n.pageEnd = c.Attr, c, c.To
 	if c.From == 0 && c.To >= c.Attr.Size || c.From > 0 && c.Few {
 		n.pageEnd = 0
@@ -183,6 +184,7 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 	if a.Version < n.last.Version {
 		a = n.last // an answer that was overtaken by a commit of ours
 	} else {
+		n.noteMoveLocked(a)
 		n.last = a
 	}
 	if a.Version == n.order.baseAttr.Version { // the same bytes; a later compaction is recognized by this ctime

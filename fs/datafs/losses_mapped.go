@@ -53,8 +53,10 @@ func (l *losses) unmarkMappableLocked(slot marks.Slot) {
 	}
 }
 
-// PrepareUnmount notes which open files are not mapped, so that their next fsync need not fail.
+// PrepareUnmount notes which open files are not mapped, so that their next fsync need not fail. It ends the
+// waits for copies.
 func (f *FS) PrepareUnmount() {
+	f.stopping.Store(true)
 	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
 }
 

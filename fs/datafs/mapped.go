@@ -115,7 +115,10 @@ func (n *inode) wrotePages(view *FS, off int64, p []byte) {
 	for page, part := range pagesOf(off, p) {
 		whole := int64(len(part.data)) == pageBytes // the kernel keeps such a page without ever reading it
 		tw := n.twinLocked(pageKey{view, page}, wanted && whole)
-		if t.noteSumLocked(pageKey{view, page}, part, wanted && whole && tw == nil); tw != nil {
+		if whole { // see sumsAfter for the others
+			t.noteSumLocked(pageKey{view, page}, part, wanted && tw == nil)
+		}
+		if tw != nil {
 			copy(tw.data[part.off-page:], part.data)
 		}
 	}
@@ -183,22 +186,23 @@ func (n *inode) dropPages(ctx context.Context) error {
 }
 
 // mergePages gives what is to be written at off for pages that a kernel writes back: the file's present bytes, with
-// those laid over them that were stored through the mapping. It ends where the file does.
-func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) ([]byte, error) {
+// those laid over them that were stored through the mapping. It ends where the file does. A page that cannot
+// be merged stays as the file has it, and conflict says so.
+func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (_ []byte, conflict, _ error) {
 	t := &n.twins
 	t.mu.Lock()
 	none := t.emptyLocked()
 	t.mu.Unlock()
 	if none {
-		return p, nil
+		return p, nil, nil
 	}
 	if err := n.refresh(ctx); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	merged := make([]byte, len(p))
 	size, err := n.read(ctx, off, merged)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	// Pages that are written back because another node has changed the file were dirty before that change.
 	older := !view.guest && n.catching.Load() > 0
@@ -208,7 +212,7 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 		to, tw := merged[part.off-off:], t.pages[pageKey{view, page}]
 		if tw == nil {
 			if !mergeBySum(to[:len(part.data)], part.data, t.sums.get(pageKey{view, page})) {
-				return nil, dc.Errorf(dc.Conflict, "write", n.ino.String(),
+				conflict = dc.Errorf(dc.Conflict, "write", n.ino.String(),
 					"another writer has changed the mapped page at %d, and this node had no room for the copy "+
 						"that tells whose bytes are whose; lock what several writers change", page)
 			}
@@ -220,5 +224,5 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 			}
 		}
 	}
-	return merged[:size], nil
+	return merged[:size], conflict, nil
 }

@@ -1,7 +1,6 @@
 package datafs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -271,7 +270,10 @@ func (f *FS) reserveMove(ctx context.Context, from, to *renameEnd) (reservation,
 		return nil, nil
 	}
 	if from.attr.IsDir() { // an earlier move must be counted first, be it into the quota or of this tree out of it
-		if err := cmp.Or(f.publishDirty(ctx), f.awaitCounted(ctx, entered...)); err != nil {
+		brief, cancel := context.WithTimeout(ctx, quotaSettleWait)
+		_ = f.publishDirty(brief) // what cannot be published may lie elsewhere
+		cancel()
+		if err := f.awaitCounted(ctx, entered...); err != nil {
 			return nil, err
 		}
 	}

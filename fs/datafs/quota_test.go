@@ -1,17 +1,21 @@
 package datafs_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 )
 
 const quotaBytes = 256 << 10
@@ -240,6 +244,11 @@ func fallocateReservesRoomBeyondTheEnd(t *testing.T, a, b string) {
 	wantUsage(t, b+"/q", 2, quotaBytes)
 	check(t, unix.Ftruncate(fd, size-5))
 	wantUsage(t, a+"/q", 2, quotaBytes-5)
+	check(t, unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, size))
+	wantUsage(t, a+"/q", 2, quotaBytes)
+	check(t, unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, size-5, size))
+	wantUsage(t, a+"/q", 2, quotaBytes-5)
+	wantContent(t, b+"/q/log", "small"+pattern(size-10))
 }
 
 // accepted writes to fd until the quota is full, and returns how many bytes that took.
@@ -317,4 +326,23 @@ func quotasCannotBeNestedTooDeeply(t *testing.T, a, _ string) {
 	wantErr(t, os.Rename(a+"/top", a+"/q/top"), unix.EDQUOT)
 	wantErr(t, ctl(a+"/top", "quota files 100"), unix.EINVAL)
 	check(t, os.Rename(a+"/top/d/d", a+"/q/d"))
+}
+
+func TestAMoveIntoAQuotaDoesNotDependOnOtherFiles(t *testing.T) { // not parallel: a fork's close would publish
+	var stuck atomic.Bool
+	a := mount(t, datatest.New(t, 1, datatest.Through(
+		func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if _, ok := request.(*dcpb.DataCommitRequest); ok && stuck.Load() {
+				return dc.Errorf(dc.Unavailable, "", "", "not now")
+			}
+			return deliver(ctx)
+		})), 1)
+	check(t, os.Mkdir(a+"/q", 0o755))
+	check(t, os.Mkdir(a+"/d", 0o755))
+	check(t, ctl(a+"/q", "quota bytes 256K"))
+	other := open(t, a+"/other", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	stuck.Store(true)
+	defer stuck.Store(false)
+	put(t, other, "buffered")
+	check(t, os.Rename(a+"/d", a+"/q/d"))
 }

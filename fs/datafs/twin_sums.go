@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"bytes"
+	"context"
 	"hash/maphash"
 )
 
@@ -35,8 +36,7 @@ func (s pageSums) get(k pageKey) uint64 {
 	return 0
 }
 
-// noteSumLocked follows a page that the kernel has filled with part, if it has a checksum or one is wanted. After a
-// write to the middle of the page the checksum is old, so that a store to that page is refused.
+// noteSumLocked follows a page that the kernel has filled with part, if it has a checksum or one is wanted.
 func (t *twins) noteSumLocked(k pageKey, part run, wanted bool) {
 	if part.off != k.off || !wanted && t.sums.get(k) == 0 {
 		return
@@ -71,4 +71,47 @@ func mergeBySum(present, page []byte, sum uint64) bool {
 		return true
 	}
 	return sumOf(page) == sum || bytes.Equal(present, page)
+}
+
+// A sumChange is what a write to a part of a page does to its checksum.
+type sumChange struct {
+	page     pageKey
+	was, now uint64
+}
+
+// sumsAfter is called before p is written at off through a kernel's pages. It leaves out a page that another writer has
+// changed, or that cannot be read soon: its checksum stays old, so that a store to it is refused.
+func (n *inode) sumsAfter(ctx context.Context, view *FS, off int64, p []byte) (changes []sumChange) {
+	for page, part := range pagesOf(off, p) {
+		if int64(len(part.data)) == pageBytes {
+			continue
+		}
+		k := pageKey{view, page}
+		n.twins.mu.Lock()
+		was := n.twins.sums.get(k)
+		n.twins.mu.Unlock()
+		if was == 0 {
+			continue
+		}
+		present := make([]byte, pageBytes)
+		bounded, cancel := context.WithTimeout(ctx, dropWithin)
+		_, err := n.read(bounded, page, present)
+		if cancel(); err == nil && sumOf(present) == was {
+			copy(present[part.off-page:], part.data)
+			changes = append(changes, sumChange{k, was, sumOf(present)})
+		}
+	}
+	return changes
+}
+
+// changeSums follows that write.
+func (t *twins) changeSums(changes []sumChange) {
+	for _, c := range changes {
+		t.mu.Lock()
+		if first, i := runOf(c.page); t.sums.get(c.page) == c.was {
+			t.fills++
+			t.sums[first].sums[i], t.sums[first].filled = c.now, t.fills
+		}
+		t.mu.Unlock()
+	}
 }

@@ -29,7 +29,14 @@ func TestAStoreToALargeMappingUndoesNoOtherWrite(t *testing.T) { // not parallel
 				t.Errorf("a store to a page that nobody else has changed: %s", got)
 			}
 			check(t, pwrite(other, "B", 1)) // it takes the file back
-			store(fmt.Sprint("load ", shared))
+			const beside = shared - 4096
+			store("load")
+			check(t, pwrite(open(t, a+"/f", unix.O_RDWR, 0), "A", own+10))
+			if got := store(fmt.Sprint(own+1, " sync")); !strings.HasSuffix(got, "<nil>\n") {
+				t.Errorf("a store to a page that only this node has written: %s", got)
+			}
+			check(t, pwrite(other, "B", 2))
+			store(fmt.Sprint("load ", beside, " ", shared))
 			syncAt(t, other, "B", shared+1)
 			answer, end := store("sync"), make([]byte, 2)
 			_, err := unix.Pread(other, end, shared)
@@ -38,8 +45,11 @@ func TestAStoreToALargeMappingUndoesNoOtherWrite(t *testing.T) { // not parallel
 			if string(end) != "SB" && (spill || !refused || end[1] != 'B') {
 				t.Errorf("the file ends in %q, and msync returns %s", end, answer)
 			}
-			if _, err := unix.Pread(other, end[:1], own); err != nil || end[0] != 'S' {
-				t.Errorf("the first store reads %q, %v", end[:1], err)
+			store("sync")
+			for _, off := range []int64{own, own + 1, beside} {
+				if _, err := unix.Pread(other, end[:1], off); err != nil || end[0] != 'S' {
+					t.Errorf("the store at %d reads %q, %v", off, end[:1], err)
+				}
 			}
 		})
 	}

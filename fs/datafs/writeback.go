@@ -188,7 +188,7 @@ func (n *inode) sync(ctx context.Context) error {
 	if err := n.fs.syncDeferred(ctx, n.ino); err != nil {
 		return err
 	}
-	return cmp.Or(n.awaitCopies(ctx), err)
+	return err
 }
 
 func (f *FS) syncDeferred(ctx context.Context, ino file.Ino) error {

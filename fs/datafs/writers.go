@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -114,7 +116,7 @@ func (f *FS) losePages(ino file.Ino, by attemptID) {
 // fsync makes the file durable. It fails if writes to the file were dropped on this node since the handle's open or
 // last fsync, or earlier without any fsync saying so. Errors of write and close do not count as a report: programs
 // take those to concern one call.
-func (h *handle) fsync(ctx context.Context) error {
+func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InHeader) error {
 	n, t := h.inode, h.task
 	if t != nil && t.unknown {
 		t.end(lostUnknown)
@@ -122,7 +124,12 @@ func (h *handle) fsync(ctx context.Context) error {
 	if _, err := t.Lease(); err != nil {
 		return err
 	}
-	err := h.told(ctx, n.sync(ctx))
+	err := n.sync(ctx)
+	if err == nil || dc.KindOf(err) == dc.Stale {
+		wait := copyWait{inode: n, door: h.view.door, interrupt: cancel, request: in}
+		err = cmp.Or(wait.run(ctx), err)
+	}
+	err = h.told(ctx, err)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	cause := n.fs.losses.report(h)
