@@ -54,7 +54,7 @@ func dropCapabilities() error {
 func confine(mount string) error {
 	// These read files of the host at their first use.
 	mime.TypeByExtension(".txt")
-	time.Now().Zone()
+	_, _ = time.Now().Zone()
 	return landlock.V9.BestEffort().Restrict(
 		landlock.RWDirs(filepath.Join(mount, "data")).WithRefer(),
 		landlock.RODirs(filepath.Join(mount, "auth/users")),
