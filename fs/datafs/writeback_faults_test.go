@@ -223,6 +223,18 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 		wantContent(t, h.a+"/f", "later")
 		wantContent(t, h.b+"/f", "later")
 	},
+	"fsync of a lost directory fails": func(t *testing.T, h *holder) {
+		var fd int
+		h.lose(t, func() (err error) {
+			if err = os.Mkdir(h.a+"/a/lost", 0o755); err == nil {
+				fd = open(t, h.a+"/a/lost", unix.O_RDONLY, 0)
+			}
+			return err
+		})
+		list(t, h.b+"/a")
+		h.reconnect()
+		wantErr(t, unix.Fsync(fd), unix.EIO)
+	},
 	"a tree refuses changes until the loss is acknowledged": func(t *testing.T, h *holder) {
 		crashtest.Prepare(t, h.a+"2")
 		fd := open(t, h.a+"/b/old", unix.O_CREAT|unix.O_WRONLY, 0o644)

@@ -27,10 +27,15 @@ type failedTree struct {
 	at    time.Duration // of its last loss, since boot
 }
 
-// Sync waits until all changes so far are durable. It fails if the tree of ino has.
+// Sync waits until all changes so far are durable. It fails if the tree of ino has, or if ino may be among the losses.
 func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
 	if err := c.yield(ctx); err != nil {
 		return err
+	}
+	if c.anyFailed() && !byDaemon(ctx) {
+		if _, err := c.Stat(c.asNode(ctx), ino, 0); dc.KindOf(err) == dc.Stale { // so it is in no tree
+			return dc.Errorf(dc.Internal, "write-back", ino.String(), "%w, and this no longer exists", errLost)
+		}
 	}
 	return c.CheckTree(ctx, ino)
 }
