@@ -237,7 +237,10 @@ func (n *inode) begin(ctx context.Context) error {
 	case n.turn <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return dc.Errorf(dc.KindOf(ctx.Err()), "write", n.ino.String(), "waited for earlier data to be published: %w", ctx.Err())
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		return n.causeLocked(ctx, dc.Errorf(dc.KindOf(ctx.Err()), "write", n.ino.String(),
+			"waited for earlier data to be published: %w", ctx.Err()))
 	}
 }
 

@@ -56,6 +56,7 @@ func (n *inode) publish(ctx context.Context) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.unmarkLocked(covered)
+	n.refusal = nil
 	return nil
 }
 
@@ -67,8 +68,8 @@ func (n *inode) failed(ctx context.Context, err error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if dc.KindOf(err) != dc.Stale && !refused {
-		n.refusal = err
-		return err
+		n.refusal = n.causeLocked(ctx, err)
+		return n.refusal
 	}
 	if n.guardLocked(ctx); !n.forfeit { // stale handles tell of that, and later ones have lost nothing
 		n.loseLocked(err)
@@ -336,4 +337,12 @@ func appendedBytes(c *file.Commit) int {
 		return 0
 	}
 	return int(c.Pieces[0].Len)
+}
+
+// causeLocked returns the full disk instead of a timeout if an earlier attempt has used the time up, waiting for room.
+func (n *inode) causeLocked(ctx context.Context, err error) error {
+	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && errors.Is(n.refusal, dc.NoSpace) {
+		return n.refusal
+	}
+	return err
 }

@@ -192,7 +192,10 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
 		for errors.Is(err, dc.NoSpace) && d.AwaitTrash(ctx, began) {
-			l, err = d.place(ctx, b)
+			full := err
+			if l, err = d.place(ctx, b); err != nil && ctx.Err() != nil { // the wait for room has used up the time
+				return full
+			}
 		}
 		return err
 	})
