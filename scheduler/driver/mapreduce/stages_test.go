@@ -117,7 +117,7 @@ func TestResultsEqualThePipelineOnOneMachine(t *testing.T) {
 			t.Errorf("%s: got %d bytes, which differ from the %d of one machine", pipeline, len(got), len(want))
 		}
 	}
-	const want = "cuts\ninputs\nshuffle-00000\nshuffle-00001\nshuffle-00002\n"
+	const want = "cuts\ninputs\nshuffle-00000\nshuffle-00001\nshuffle-00002\nunpack\n"
 	r.SplitBytes = 300 << 10
 	r.Combine, r.Reduce, r.Reducers = []string{"echo $DC_INDEX/$DC_COUNT"}, []string{"cat"}, 4
 	if got, files := r.result(), r.shell("ls .scratch"); got != "0/3\n1/3\n2/3\n" || files != want {
@@ -152,7 +152,7 @@ func TestWhichExitsAreFailures(t *testing.T) {
 		r.Map = []string{line}
 		r.fails(1, status, "the map command failed")
 	}
-	if left := r.shell("cd .scratch; find . -type f | sort"); left != "./cuts\n./inputs\n" {
+	if left := r.shell("cd .scratch; find . -type f | sort"); left != "./cuts\n./inputs\n./unpack\n" {
 		t.Errorf("failed mappers have left %q", left)
 	}
 	r.Map, r.Reduce, r.Reducers = []string{"cat"}, []string{"head -n 1"}, 1
