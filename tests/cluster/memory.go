@@ -196,7 +196,9 @@ func (c *memoryConn) Write(b []byte) (n int, err error) {
 		case s.writerClosed:
 			err = net.ErrClosed
 		case s.readerClosed:
-			err = syscall.EPIPE
+			// The writer learns of it by reading. After a failed write, gRPC retries calls without a pause until its
+			// reader has seen the end too, and virtual time would stand still before the last packets arrive.
+			n = len(b)
 		case len(b) > 0:
 			s.packets, n = append(s.packets, packet{append([]byte(nil), b...), time.Now().Add(latency)}), len(b)
 		}
