@@ -14,6 +14,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // Replicas apply the same entries and so have the same rows. A disk that returns something else, memory that flips a bit and a state machine that is not
@@ -91,8 +92,8 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 	through := dc.Index(0)
 	index, err := g.mark(ctx)
 	if err == nil {
-		pause(ctx, g.host.cfg.Timing.Rest) // or they would gather its commit with the one before
-		through, err = g.mark(ctx)         // with the second, followers hear at once that the first is committed
+		retry.Sleep(ctx, g.host.cfg.Timing.Rest) // or they would gather its commit with the one before
+		through, err = g.mark(ctx)               // with the second, followers hear at once that the first is committed
 	}
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // This file decides whether a replica may lead. One that is unfit still stands for election, because its log may be the
@@ -116,7 +117,7 @@ func (g *Group) stepAsideIfUnfit() {
 		if err := g.stepAside(g.ctx, changeTimeout); err != nil {
 			rest = g.host.cfg.Timing.Heartbeat // a failed transfer has held up the group's writes
 		}
-		pause(g.ctx, rest)
+		retry.Sleep(g.ctx, rest)
 	})
 }
 

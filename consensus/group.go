@@ -16,6 +16,7 @@ import (
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // GroupConfig says which group. ID, Dir and Machine are required.
@@ -283,7 +284,7 @@ func (g *Group) beginTerm() (end func()) {
 
 // ready waits until everything before this term is applied here.
 func (g *Group) ready(ctx context.Context, term uint64) bool {
-	pause(ctx, g.cfg.LeadAfter)
+	retry.Sleep(ctx, g.cfg.LeadAfter)
 	for ctx.Err() == nil {
 		f := g.raft.Barrier(0)
 		err := g.answer(f)
@@ -291,7 +292,7 @@ func (g *Group) ready(ctx context.Context, term uint64) bool {
 			if errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrRaftShutdown) || errors.Is(err, raft.ErrLeadershipLost) {
 				return false
 			}
-			pause(ctx, 20*time.Millisecond)
+			retry.Sleep(ctx, 20*time.Millisecond)
 			continue
 		}
 		floor := uint64(0)
@@ -308,15 +309,6 @@ func (g *Group) ready(ctx context.Context, term uint64) bool {
 		return true
 	}
 	return false
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // leading gives the term this replica leads and is ready in.

@@ -12,6 +12,7 @@ import (
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
 	"missingos/srv/dc/span"
 )
 
@@ -121,7 +122,7 @@ type Host struct {
 	closing   chan struct{} // closed by Close
 	watching  sync.WaitGroup
 
-	sending, receiving throttle // of snapshots
+	sending, receiving rate.Limiter // of snapshots
 
 	logMu sync.Mutex       // before mu
 	wal   *logstore.Shared // nil until the first group is opened
@@ -154,7 +155,8 @@ func NewHost(cfg HostConfig) *Host {
 		cfg.SnapshotRate = defaultSnapshotRate
 	}
 	return &Host{
-		sending: throttle{rate: float64(cfg.SnapshotRate)}, receiving: throttle{rate: float64(cfg.SnapshotRate)}, cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
+		sending: rate.Limiter{PerSecond: cfg.SnapshotRate}, receiving: rate.Limiter{PerSecond: cfg.SnapshotRate},
+		cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
 		transport: transport.New(transport.Config{
 			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.gather(), Pulse: cfg.Timing.pulse(),
 			Rest: cfg.Timing.Rest, Canvass: cfg.Timing.Election / 2, Space: cfg.space,

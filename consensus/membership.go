@@ -10,6 +10,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // changeTimeout bounds one membership change.
@@ -227,7 +228,7 @@ const (
 func (g *Group) AwaitApplied(ctx context.Context, n dc.NodeID) {
 	ctx, cancel := context.WithTimeout(ctx, appliedWait)
 	defer cancel()
-	for target := g.raft.CommitIndex(); ctx.Err() == nil; pause(ctx, appliedPoll) {
+	for target := g.raft.CommitIndex(); ctx.Err() == nil; retry.Sleep(ctx, appliedPoll) {
 		if p, err := g.progress(ctx, n); err != nil || p.Applied+appliedSlack >= target {
 			return
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // A Pause holds back the proposals of a leader. They wait in its queue, and none is refused. Entries that Raft already
@@ -58,7 +59,7 @@ func (p *Pause) Mark(ctx context.Context) (dc.Index, error) {
 // AnnounceCommit makes the followers apply what is committed now. In an idle group they would take seconds to hear of
 // it. It appends an entry without commands.
 func (g *Group) AnnounceCommit(ctx context.Context) error {
-	pause(ctx, g.host.cfg.Timing.Rest) // followers take note of commits only that often
+	retry.Sleep(ctx, g.host.cfg.Timing.Rest) // followers take note of commits only that often
 	_, err := g.mark(ctx)
 	return err
 }

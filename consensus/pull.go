@@ -11,6 +11,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // staleRounds is how often all sources are asked to go on with a state that those which answer do not have, before the others are given up.
@@ -139,7 +140,7 @@ func (p *puller) keep(version uint64) {
 					p.g.log.Debug("state is not held", "node", n.String(), "index", version, "err", err)
 					again = min(again, time.Second)
 				}
-				pause(ctx, again)
+				retry.Sleep(ctx, again)
 			}
 		})
 	}

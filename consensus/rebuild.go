@@ -16,6 +16,7 @@ import (
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // A replica whose content is wrong is rebuilt: its log and its votes are right, only what it made of the log is not. So it stays a member, stops
@@ -161,7 +162,8 @@ func (g *Group) Rebuilding() string {
 // seeRebuilt brings Raft's apply goroutine to rebuild, whether or not there is anything to apply.
 func (g *Group) seeRebuilt() {
 	g.stepAsideIfUnfit()
-	for wait := 200 * time.Millisecond; g.ctx.Err() == nil && g.wrong.Load() != nil; wait = min(2*wait, rebuildMaxRetry) {
+	backoff := retry.Backoff{First: 200 * time.Millisecond, Max: rebuildMaxRetry}
+	for g.ctx.Err() == nil && g.wrong.Load() != nil {
 		// Either comes to fsm.rebuild: a snapshot unless nothing was applied since the start, an entry if somebody leads.
 		_ = g.answer(g.raft.Snapshot())
 		if leader, _ := g.Leader(); leader != 0 && leader != g.host.cfg.Node && g.wrong.Load() != nil {
@@ -169,7 +171,7 @@ func (g *Group) seeRebuilt() {
 			_, _ = g.host.transport.Compare(ctx, leader, g.cfg.ID, true)
 			cancel()
 		}
-		pause(g.ctx, wait)
+		backoff.Wait(g.ctx)
 	}
 }
 
@@ -188,7 +190,9 @@ func (f *fsm) rebuild(atLeast uint64) bool {
 			g.log.Info("the wrong state is kept for inspection", "path", path)
 		}
 	}
-	for wait := rebuildRetry; ; wait = min(2*wait, rebuildMaxRetry) {
+	backoff := retry.Backoff{First: rebuildRetry, Max: rebuildMaxRetry}
+	for {
+		wait := backoff.Next()
 		if wait == rebuildMaxRetry {
 			w = &wrong{Why: w.Why} // those who were right then may be gone: any other member
 		}
@@ -198,7 +202,7 @@ func (f *fsm) rebuild(atLeast uint64) bool {
 			break
 		}
 		g.log.Error("cannot rebuild the replica yet", "why", w.Why, "err", err)
-		if pause(g.ctx, wait); g.ctx.Err() != nil {
+		if !retry.Sleep(g.ctx, wait) {
 			return false
 		}
 	}

@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
 )
 
 func TestStreamsShareTheRateOfTheirNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		th := throttle{rate: 1 * dc.MiB}
+		th := rate.Limiter{PerSecond: 1 * dc.MiB}
 		start := time.Now()
 		var wg sync.WaitGroup
 		ends := make([]time.Duration, 4)

@@ -3,56 +3,28 @@ package consensus
 import (
 	"context"
 	"io"
-	"sync"
-	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
 )
 
 // defaultSnapshotRate leaves three quarters of a gigabit network, and most of any disk, to everything else.
 const defaultSnapshotRate = 32 * dc.MiB
 
-// throttleStep is how much passes at once: small, so that streams that share a throttle take turns.
+// throttleStep is how much passes at once: small, so that streams that share a limiter take turns.
 const throttleStep = 64 * dc.KiB
 
-// A throttle lets bytes pass at a rate, whoever sends them, in the order in which they ask. Idle time is not saved up.
-type throttle struct {
-	rate float64 // bytes a second; zero or less lets everything pass
-
-	mu   sync.Mutex
-	free time.Time // when everything let in so far has passed
-}
-
-// wait blocks until n bytes may pass, or ctx ends.
-func (t *throttle) wait(ctx context.Context, n int) error {
-	if t.rate <= 0 {
-		return ctx.Err()
-	}
-	t.mu.Lock()
-	now := time.Now()
-	begin := now
-	if t.free.After(now) {
-		begin = t.free
-	}
-	t.free = begin.Add(time.Duration(float64(n) / t.rate * float64(time.Second)))
-	t.mu.Unlock()
-	if d := begin.Sub(now); d > 0 {
-		pause(ctx, d)
-	}
-	return ctx.Err()
-}
-
-// slowWriter passes on what a throttle lets through.
+// slowWriter passes on what a limiter lets through.
 type slowWriter struct {
 	ctx context.Context
-	t   *throttle
+	t   *rate.Limiter
 	w   io.Writer
 }
 
 func (s slowWriter) Write(b []byte) (int, error) {
 	for sent := 0; ; {
 		n := min(len(b)-sent, throttleStep)
-		if err := s.t.wait(s.ctx, n); err != nil {
+		if err := s.t.Wait(s.ctx, n); err != nil {
 			return sent, err
 		}
 		k, err := s.w.Write(b[sent : sent+n])
@@ -62,10 +34,10 @@ func (s slowWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// slowReader reads as fast as a throttle lets it.
+// slowReader reads as fast as a limiter lets it.
 type slowReader struct {
 	ctx context.Context
-	t   *throttle
+	t   *rate.Limiter
 	r   io.Reader
 }
 
@@ -74,5 +46,5 @@ func (s slowReader) Read(b []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	return n, s.t.wait(s.ctx, n)
+	return n, s.t.Wait(s.ctx, n)
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -128,10 +129,8 @@ func waitCare(ctx context.Context, c dcpb.AdminClient) error {
 		if st.Done != done {
 			done, progressed = st.Done, time.Now()
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, careEvery) {
 			return ctx.Err()
-		case <-time.After(careEvery):
 		}
 	}
 	return nil

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"missingos/srv/dc/retry"
 )
 
 // exitNoHit is the status of `debug when --wait` for a job that has ended.
@@ -114,9 +116,7 @@ func awaitHit(ctx context.Context, env *Env, dir string) error {
 		if waited := time.Since(began); waited >= progressAfter {
 			env.showLine(fmt.Sprintf("waiting for a hit, %s", waited.Round(time.Second)))
 		}
-		select {
-		case <-time.After(lookEvery):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, lookEvery) {
 			return ctx.Err()
 		}
 	}

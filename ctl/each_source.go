@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 // peekBytes is the size to which a pipe is enlarged. It then holds unaskedBytes even if its pages are half empty.
@@ -102,7 +104,7 @@ func (k *pipePeeker) read(ctx context.Context, p []byte) (int, error) {
 	case err != nil || full:
 		k.consuming = true
 	default:
-		pollPause(ctx)
+		retry.Sleep(ctx, stdinPoll)
 	}
 	return 0, nil
 }

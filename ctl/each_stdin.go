@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -102,7 +103,7 @@ func (s *inputSender) send(ctx context.Context, source inputSource) error {
 		}
 		chunk, err := readChunk(ctx, source, size)
 		// The Ctrl-C that ends dcctl may end the producer first, and half of the input must not look like all of it.
-		if errors.Is(err, io.EOF) && pollPause(ctx) {
+		if errors.Is(err, io.EOF) && retry.Sleep(ctx, stdinPoll) {
 			return s.publish(fmt.Sprint(i, ".end"), nil)
 		} else if err != nil {
 			return err
@@ -117,7 +118,7 @@ func (s *inputSender) send(ctx context.Context, source inputSource) error {
 }
 
 func (s *inputSender) awaitRequest(ctx context.Context, chunk int) {
-	for pollPause(ctx) {
+	for retry.Sleep(ctx, stdinPoll) {
 		if _, err := os.Stat(fmt.Sprintf("%s/%d.wanted", s.dir.path, chunk)); err == nil {
 			return
 		}
@@ -151,13 +152,4 @@ func readChunk(ctx context.Context, source inputSource, size int) ([]byte, error
 		}
 	}
 	return nil, ctx.Err()
-}
-
-// pollPause returns false if ctx has ended.
-func pollPause(ctx context.Context) bool {
-	select {
-	case <-time.After(stdinPoll):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

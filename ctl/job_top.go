@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"missingos/srv/dc/retry"
 )
 
 // topTasks is how many tasks are asked for their usage.
@@ -54,10 +56,8 @@ func redraw(ctx context.Context, env *Env, every time.Duration, draw func(io.Wri
 			frame += fit(line, size) + "\n"
 		}
 		fmt.Fprint(env.Stdout, frame, "\x1b[J")
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, every) {
 			return nil
-		case <-time.After(every):
 		}
 	}
 	return draw(env.Stdout)

@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
+
+	"missingos/srv/dc/retry"
 )
 
 type indexOptions struct{ drop, noWait bool }
@@ -89,9 +90,7 @@ func (o *indexOptions) await(ctx context.Context, env *Env, table, name string) 
 			return ix, nil
 		}
 		env.showLine(fmt.Sprintf("building %s: %d%%, %d rows", name, ix.Progress, ix.Rows))
-		select {
-		case <-time.After(lookEvery):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, lookEvery) {
 			return ix, ctx.Err()
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -131,13 +132,11 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 				told = now
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, emptyEvery) {
 			for _, l := range append(left, reasonsFor(st, name)...) {
 				fmt.Fprintln(env.Stdout, l)
 			}
 			return exitError(3)
-		case <-time.After(emptyEvery):
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -245,9 +246,6 @@ func (r *restart) await(ctx context.Context, timeout time.Duration, check func()
 			fmt.Fprintln(r.env.Stderr, "dcctl: waiting:", reason)
 			shown, shownAt = reason, time.Now()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(restartPoll):
-		}
+		retry.Sleep(ctx, restartPoll)
 	}
 }

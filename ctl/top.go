@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/proc"
 )
 
@@ -180,10 +181,8 @@ func (s *sampler) twice(ctx context.Context, pause time.Duration) (*listing, err
 	if _, err := s.next(ctx); err != nil {
 		return nil, err
 	}
-	select {
-	case <-ctx.Done():
+	if !retry.Sleep(ctx, pause) {
 		return nil, ctx.Err()
-	case <-time.After(pause):
 	}
 	return s.next(ctx)
 }

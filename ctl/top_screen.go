@@ -9,6 +9,7 @@ import (
 
 	"github.com/gdamore/tcell/v2"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/proc"
 )
 
@@ -116,9 +117,7 @@ func (s *sampler) run(ctx context.Context, pause time.Duration, readings chan<- 
 		case <-ctx.Done():
 			return
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return
 		}
 	}

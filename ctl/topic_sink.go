@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 // Linux has no event for a pipe becoming empty, so a sink asks: often at first, then less and less.
@@ -109,10 +111,7 @@ func (s sink) drain(ctx context.Context) error {
 		if ended != nil {
 			return ended
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(min(max(time.Since(began)/4, minDrainPoll), maxDrainPoll)):
-		}
+		retry.Sleep(ctx, min(max(time.Since(began)/4, minDrainPoll), maxDrainPoll))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -231,7 +232,7 @@ func (r *xargsRun) conclude(ctx context.Context, err error) error {
 			r.out.sayf("%d of %d tasks failed", r.state.Failed, r.tasks())
 		}
 		return exitError(r.state.Status)
-	case errors.Is(err, syscall.EPIPE) && pollPause(ctx): // unless a Ctrl-C has ended the reader first
+	case errors.Is(err, syscall.EPIPE) && retry.Sleep(ctx, stdinPoll): // unless a Ctrl-C has ended the reader first
 		r.state.discard()
 		return exitError(exitBrokenPipe)
 	case r.state.unused():

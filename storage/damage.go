@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"syscall"
-	"time"
 
 	"github.com/dgraph-io/badger/v4"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
 )
 
 const (
@@ -115,14 +115,8 @@ func (s *Shard) Scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	pace := func(bytes int) error {
-		select {
-		case <-time.After(time.Duration(bytes) * time.Second / scrubBytesPerSecond):
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	limiter := rate.Limiter{PerSecond: scrubBytesPerSecond}
+	pace := func(bytes int) error { return limiter.Wait(ctx, bytes) }
 	// Files that were never checkpointed may be torn by a power cut; they are discarded when the shard is opened.
 	if s.Durable().Index > 0 || !s.Stats().Shelved {
 		err = unreadable(verifyTables(g.path, pace))

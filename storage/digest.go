@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // A Digest is what two replicas' states after one entry are compared by.
@@ -42,9 +43,7 @@ func (s *Shard) Digest(ctx context.Context, at dc.Index) (Digest, error) {
 			sum.Sum(d.Sum[:0])
 			return d, dc.Wrap(err, "storage.digest", s.dir)
 		}
-		select {
-		case <-time.After(digestRest * time.Since(begin)):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, digestRest*time.Since(begin)) {
 			return d, dc.Errorf(dc.KindOf(ctx.Err()), "storage.digest", s.dir, "%w", ctx.Err())
 		}
 	}

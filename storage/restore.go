@@ -15,6 +15,7 @@ import (
 	"github.com/dgraph-io/ristretto/v2/z"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/storage/segment"
 )
 
@@ -105,7 +106,7 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 
 // receive makes in whole.
 func (s *Shard) receive(ctx context.Context, in *incoming, atLeast dc.Index, fetch Fetch) error {
-	pause := s.cfg.hooks.pause
+	backoff := retry.Backoff{First: s.cfg.hooks.pause, Max: time.Minute}
 	for try := 1; !in.whole || in.mark.Index < atLeast; try++ {
 		got, err := s.ask(ctx, in, fetch)
 		switch {
@@ -120,15 +121,12 @@ func (s *Shard) receive(ctx context.Context, in *incoming, atLeast dc.Index, fet
 		case errors.Is(err, dc.Corrupt), ctx.Err() != nil:
 			return err
 		case got:
-			try, pause = 0, s.cfg.hooks.pause
+			try = 0
+			backoff.Reset()
 		case try == fetchTries:
 			return err
 		default:
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
-			}
-			pause *= 2
+			backoff.Wait(ctx)
 		}
 	}
 	return nil

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"missingos/srv/dc/retry"
 )
 
 // Raft does not wake a follower's sender at a commit, so the sender polls, at doubling intervals between these two.
@@ -20,8 +22,9 @@ func (l *Lane) keepCommitted(id raft.ServerID, a *raft.AppendEntriesRequest) err
 	if l.member == nil || len(a.Entries) == 0 {
 		return nil
 	}
+	poll := retry.Backoff{First: firstCommitPoll, Max: maxCommitPoll}
 	// A promotion ends the wait, since the entries may not commit without the new voter.
-	for poll := firstCommitPoll; l.has(id, raft.Nonvoter); poll = min(2*poll, maxCommitPoll) {
+	for l.has(id, raft.Nonvoter) {
 		commit, leads := l.member.CommitIndex(a.Term)
 		if !leads {
 			return raft.ErrNotLeader
@@ -30,7 +33,7 @@ func (l *Lane) keepCommitted(id raft.ServerID, a *raft.AppendEntriesRequest) err
 			a.Entries = a.Entries[:min(commit-a.PrevLogEntry, uint64(len(a.Entries)))]
 			return nil
 		}
-		if !l.sleep(poll) {
+		if !poll.Wait(l.ctx) {
 			return raft.ErrTransportShutdown
 		}
 	}

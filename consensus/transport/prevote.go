@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"missingos/srv/dc/retry"
 )
 
 // Followers find their leader silent one after the other, and one that has not yet refuses a pre-vote. With equal logs the later of two is then elected. But
@@ -38,20 +40,9 @@ func (l *Lane) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args 
 		if !hasLeader || again == canvassTimes || time.Since(began) >= 2*l.t.cfg.Canvass {
 			return nil
 		}
-		if !l.sleep(l.t.cfg.Canvass/canvassTimes) || l.yielded.Load() != yielded { // beside one that this replica would vote for, it could only split the votes
+		// Beside a candidate that this replica would vote for, it could only split the votes.
+		if !retry.Sleep(l.ctx, l.t.cfg.Canvass/canvassTimes) || l.yielded.Load() != yielded {
 			return nil
 		}
-	}
-}
-
-// sleep is false if the lane was closed meanwhile.
-func (l *Lane) sleep(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-l.ctx.Done():
-		return false
 	}
 }

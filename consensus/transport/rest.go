@@ -1,6 +1,9 @@
 package transport
 
-import "missingos/srv/dc"
+import (
+	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
+)
 
 // A commit needs a majority, and every further copy costs as much as those that count: a message each way, a write, an fsync. So a follower
 // whose acknowledgement comes when a majority has the entries already rests for Config.Rest, and then gets all that has come meanwhile in one
@@ -44,6 +47,6 @@ func (l *Lane) rest(n dc.NodeID, r *AppendRequest) {
 		size += len(e.Data)
 	}
 	if size < restBytes {
-		l.sleep(l.t.cfg.Rest)
+		retry.Sleep(l.ctx, l.t.cfg.Rest)
 	}
 }

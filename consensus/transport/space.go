@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // A follower whose disk is full takes entries only while its group cannot commit without it. Each answer tells the
@@ -191,7 +192,7 @@ func (l *Lane) awaitSpace(id raft.ServerID, term uint64, fits func(sizeBytes uin
 		if _, leads := l.member.CommitIndex(term); !leads || !l.has(id, raft.Voter) && !l.has(id, raft.Nonvoter) {
 			return false, raft.ErrNotLeader
 		}
-		if !l.sleep(l.t.cfg.Pulse / holdPollsPerPulse) {
+		if !retry.Sleep(l.ctx, l.t.cfg.Pulse/holdPollsPerPulse) {
 			return false, raft.ErrTransportShutdown
 		}
 	}

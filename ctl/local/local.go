@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 // Config says which cluster.
@@ -332,13 +334,11 @@ func (c *Cluster) poll(ctx context.Context, limit time.Duration, n int, ask func
 		if !c.running(n) {
 			return c.exited(n)
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, 100*time.Millisecond) {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return ctx.Err()
 			}
 			return fmt.Errorf("node %d: not ready after %v: %s", n, limit, text)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

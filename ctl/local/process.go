@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 func (c *Cluster) pidFile(n int) string { return filepath.Join(c.NodeDir(n), "dcd.pid") }
@@ -155,10 +157,8 @@ func (c *Cluster) waitGone(ctx context.Context, n int) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	for c.running(n) {
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("node %d is still running after %v", n, stopTimeout)
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 	return nil

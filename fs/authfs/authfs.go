@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dc/retry"
 )
 
 // spreadWait is how long a change of the rules takes to reach all nodes: a heartbeat, and the fetch that it causes.
@@ -126,10 +127,7 @@ func (t *tree) change(ctx context.Context, c account.Change) error {
 	if !before.Enforce() && t.Cache.Rules().Enforce() {
 		wait += synth.KernelExpiry // of the names that everybody could look up until now
 	}
-	select {
-	case <-time.After(wait):
-	case <-ctx.Done():
-	}
+	retry.Sleep(ctx, wait)
 	return nil
 }
 

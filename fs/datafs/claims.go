@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -300,10 +301,8 @@ func (f *FS) tendClaims(ctx context.Context) {
 		case <-f.firstOpen:
 		}
 		for open := true; open; open = f.keepClaims(ctx) {
-			select {
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, reclaimLook) {
 				return
-			case <-time.After(reclaimLook):
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // deferredFor is how long writes to a file with write-back stay in its buffer.
@@ -90,10 +91,8 @@ func (f *FS) publishSoon(ctx context.Context) {
 		case <-f.deferred.kick:
 		}
 		for wait := deferredFor; len(f.deferred.except(nil)) > 0; {
-			select {
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, wait) {
 				return
-			case <-time.After(wait):
 			}
 			if wait = deferredFor; f.publishDeferred(ctx, nil) != nil { // the periodic flush logs why
 				wait = flushLook

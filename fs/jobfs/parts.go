@@ -8,6 +8,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // retryPause is between two looks at a job whose leader does not answer.
@@ -31,10 +32,7 @@ func streamWith(key string, attr synth.Attr, open func() func(context.Context) (
 			if err == nil || err == io.EOF || dc.KindOf(err) != dc.Unavailable {
 				return text, err
 			}
-			select {
-			case <-time.After(retryPause):
-			case <-ctx.Done():
-			}
+			retry.Sleep(ctx, retryPause)
 			return nil, ctx.Err()
 		}), nil
 	}})

@@ -11,6 +11,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // A row's locks have two levels. A locktable.Table orders the processes of this node, with all the rules of flock(2)
@@ -98,18 +99,17 @@ func (h *lockHandle) LockRange(ctx context.Context, l locktable.Lock, wait bool)
 		return err
 	}
 	h.locked.Store(true)
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, upgradeRetry) {
+	backoff := retry.Backoff{First: 10 * time.Millisecond, Max: upgradeRetry}
+	for {
 		err := h.take(ctx, id, x, l, wait)
 		if err == nil {
 			return nil
 		}
 		if wait && dc.KindOf(err) == dc.Again {
-			select {
-			case <-time.After(pause):
+			if backoff.Wait(ctx) {
 				continue
-			case <-ctx.Done():
-				err = ctx.Err()
 			}
+			err = ctx.Err()
 		}
 		t.local.Revert(h.row, l, before)
 		return dc.Wrap(err, "kv.lock", h.name)

@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -129,14 +130,13 @@ func (w waiting) Lookup(_ context.Context, name string) (synth.Node, error) {
 func (w waiting) PolicyPath(name string) string { return w.room.PolicyPath(name) }
 
 func (w waiting) wait(ctx context.Context, name string) ([]byte, error) {
-	for pause := firstLook; ; pause = min(pause*5/4, lastLook) {
+	poll := retry.Backoff{First: firstLook, Max: lastLook, Factor: 1.25}
+	for {
 		text, err := w.room.read(ctx, name)
 		if len(text) > 0 || err != nil && !errors.Is(err, dc.NotFound) && !errors.Is(err, dc.Unavailable) {
 			return text, err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !poll.Wait(ctx) {
 			return nil, ctx.Err()
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 // InterruptGrace is how long a bounded operation may go on after a signal asked its caller to stop. A change that is
@@ -38,10 +40,8 @@ func (o *operation) watchInterrupt(ctx context.Context) {
 func (o *operation) giveUp(ctx context.Context, thread uint32) {
 	defer o.stop()
 	for wait := InterruptGrace; !o.stopWaiting(); wait = stopSignalPoll {
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 		if readStatus(thread).askedToStop() {
 			return

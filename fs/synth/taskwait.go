@@ -5,10 +5,10 @@ import (
 	"context"
 	"os"
 	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/suspend"
 )
 
@@ -57,10 +57,7 @@ func (o *operation) awaitSignal(ctx context.Context, thread uint32) interruption
 		if waits && o.door.Progress != nil {
 			o.door.Progress(o.header) // the watchdog expects an interrupted request to end
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(stopSignalPoll):
-		}
+		retry.Sleep(ctx, stopSignalPoll)
 	}
 	return signalled
 }

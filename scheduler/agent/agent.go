@@ -15,6 +15,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -152,7 +153,7 @@ func (a *Agent) Close(ctx context.Context, keep bool) {
 
 // follow renews the lease and carries out orders.
 func (a *Agent) follow(ctx context.Context) {
-	for backoff := time.Duration(0); await(ctx, time.After(backoff)); {
+	for backoff := time.Duration(0); retry.Sleep(ctx, backoff); {
 		err := a.beat(ctx, backoff == 0)
 		switch {
 		case err == nil && a.seen != 0:
@@ -165,7 +166,7 @@ func (a *Agent) follow(ctx context.Context) {
 		case err != nil:
 			a.cfg.Log.Debug("heartbeat for tasks", "err", err)
 		}
-		backoff = min(max(2*backoff, firstBackoff), maxBackoff)
+		backoff = retry.Backoff{First: firstBackoff, Max: maxBackoff}.After(backoff)
 	}
 }
 
@@ -300,10 +301,10 @@ func (a *Agent) report(ctx context.Context) {
 		a.mu.Unlock()
 		if err := a.flush(ctx); err != nil {
 			a.cfg.Log.Debug("report of tasks", "err", err)
-			await(ctx, time.After(maxBackoff))
+			retry.Sleep(ctx, maxBackoff)
 			nudge(a.news)
 		} else if ends {
-			await(ctx, time.After(refill))
+			retry.Sleep(ctx, refill)
 		}
 	}
 }
@@ -337,7 +338,7 @@ func (a *Agent) flush(ctx context.Context) error {
 }
 
 func (a *Agent) prune(ctx context.Context) {
-	for await(ctx, time.After(pruneEvery)) {
+	for retry.Sleep(ctx, pruneEvery) {
 		if !a.informed.Load() {
 			continue
 		}

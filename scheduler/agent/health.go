@@ -10,6 +10,7 @@ import (
 
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -53,7 +54,8 @@ func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
 func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures int, err error)) {
 	unfit := func() bool { o := t.orders(); return o.as == nil || o.as.Paused || ctx.Err() != nil }
 	failures := 0
-	for pause := firstCheck; await(ctx, time.After(pause)); pause = min(2*pause, c.Interval) {
+	backoff := retry.Backoff{First: firstCheck, Max: c.Interval}
+	for backoff.Wait(ctx) {
 		began := time.Now()
 		if unfit() || t.suspendedSince(began) {
 			continue
@@ -63,7 +65,7 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 			continue
 		}
 		if failures++; err == nil {
-			failures, pause = 0, c.Interval
+			failures, backoff.First = 0, c.Interval
 		}
 		tell(failures, err)
 	}

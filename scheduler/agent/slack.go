@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -20,7 +21,7 @@ const (
 func (t *task) measure(ctx context.Context, need work.Amount) {
 	estimate := [...]float64{work.CPU: 1, work.Memory: 1} // as fractions of need
 	last, at := t.process.Usage(), time.Now()
-	for await(ctx, time.After(measureEvery)) {
+	for retry.Sleep(ctx, measureEvery) {
 		now := t.process.Usage()
 		used := [...]int64{work.CPU: (now.CpuMicros - last.CpuMicros) / time.Since(at).Milliseconds(), work.Memory: now.MemoryBytes / dc.MiB}
 		last, at = now, time.Now()

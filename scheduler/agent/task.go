@@ -12,6 +12,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -180,7 +181,7 @@ func (a *Agent) flushFiles(ctx context.Context, id *work.Attempt) {
 			a.cfg.Log.Warn("a task has ended, and changes with write-back are not committed yet", "err", err)
 		}
 		cancel()
-		again = a.cfg.Uncommitted != nil && a.cfg.Uncommitted(id) && await(ctx, time.After(maxBackoff))
+		again = a.cfg.Uncommitted != nil && a.cfg.Uncommitted(id) && retry.Sleep(ctx, maxBackoff)
 	}
 }
 

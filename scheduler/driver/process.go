@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
 )
@@ -166,7 +167,9 @@ func (p *Process) bury() bool {
 	if pid := p.PID(); pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
 		_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
 	}
-	for wait := time.Millisecond; !p.Group.destroy(); wait = min(2*wait, time.Minute) {
+	backoff := retry.Backoff{First: time.Millisecond, Max: time.Minute}
+	for !p.Group.destroy() {
+		wait := backoff.Next()
 		if wait > 10*time.Second {
 			p.driver.cfg.Log.Error("processes of a task are still alive after SIGKILL", "task", p.name)
 		}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -11,6 +12,7 @@ import (
 
 	"missingos/srv/cut"
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
 )
 
 // A checkpoint is due when an eighth more has been written or has elapsed than at the last one, within these bounds.
@@ -51,10 +53,10 @@ func Describe(c *cut.Cut) Cut {
 // A creation is one run of Create.
 type creation struct {
 	*Writer
-	source   Source
-	up       *uploader
-	throttle throttle
-	key      []byte
+	source  Source
+	up      *uploader
+	limiter rate.Limiter
+	key     []byte
 	// m begins as a copy of what the backup builds on, and ends as its manifest. In between it is the checkpoint.
 	m *Manifest
 
@@ -72,7 +74,7 @@ func (w *Writer) Create(ctx context.Context, from Cut, source Source) (*Manifest
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	c := &creation{
-		Writer: w, source: source, up: newUploader(w.repo.store, fail), throttle: throttle{rate: w.cfg.Rate},
+		Writer: w, source: source, up: newUploader(w.repo.store, fail), limiter: rate.Limiter{PerSecond: w.cfg.Rate},
 		started: time.Now(), checkpointTime: time.Now(),
 	}
 	err := c.begin(ctx, from)
@@ -283,9 +285,9 @@ func (c *creation) storeRows(ctx context.Context, g *Group, old Rows) error {
 
 // account throttles and counts bytes of the source.
 func (c *creation) account(ctx context.Context, bytes int) error {
-	err := c.throttle.wait(ctx, bytes)
+	err := c.limiter.Wait(ctx, bytes)
 	c.cfg.Progress.Done.Add(int64(bytes))
-	return err
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 func (c *creation) checkpointDue() bool {

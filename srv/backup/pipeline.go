@@ -3,9 +3,7 @@ package backup
 import (
 	"context"
 	"runtime"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -70,41 +68,4 @@ func inOrder[T any](
 		return nil
 	})
 	return g.Wait()
-}
-
-// A throttle limits the bytes per second of all its callers together.
-type throttle struct {
-	rate int64 // 0 for no limit
-
-	mu   sync.Mutex
-	paid time.Time // when the bytes so far will have been waited for
-}
-
-// throttleSlack is the shortest sleep, and the most unused time that can be made up for later.
-const throttleSlack = 20 * time.Millisecond
-
-func (t *throttle) wait(ctx context.Context, bytes int) error {
-	if t.rate <= 0 {
-		return nil
-	}
-	t.mu.Lock()
-	if earliest := time.Now().Add(-throttleSlack); t.paid.Before(earliest) {
-		t.paid = earliest
-	}
-	t.paid = t.paid.Add(time.Duration(int64(bytes) * int64(time.Second) / t.rate))
-	delay := time.Until(t.paid)
-	t.mu.Unlock()
-	if delay < throttleSlack {
-		return nil
-	}
-	return sleep(ctx, delay)
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

@@ -15,6 +15,7 @@ import (
 	"missingos/srv/backup/store"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 const lockRetry = time.Second
@@ -115,8 +116,8 @@ func waitForLock(ctx context.Context, s store.Store, wait time.Duration) (store.
 			return nil, fmt.Errorf("%w, also after %v; try again later, or raise --wait", err, wait)
 		}
 		// At random, so that two that withdrew from each other do not meet again.
-		if err := sleep(ctx, min(mathrand.N(lockRetry), time.Until(deadline))); err != nil {
-			return nil, err
+		if !retry.Sleep(ctx, min(mathrand.N(lockRetry), time.Until(deadline))) {
+			return nil, context.Cause(ctx)
 		}
 	}
 }

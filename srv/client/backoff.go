@@ -2,14 +2,19 @@ package client
 
 import (
 	"context"
-	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // maxSearchers is how many calls of one client look for a group's leader at a time. If thousands of calls each asked
 // all replicas several times a second, that would take the processor time that the election needs.
 const maxSearchers = 64
+
+// newBackoff returns the delays between attempts of one call.
+func newBackoff() retry.Backoff {
+	return retry.Backoff{First: firstBackoff, Max: maxBackoff, Jitter: retry.Around}
+}
 
 // search is the shared state of the calls that have found no leader of one group.
 type search struct {
@@ -17,24 +22,26 @@ type search struct {
 	found chan struct{} // closed when the group answers any call
 }
 
-// backOff waits about d before another attempt on g. If maxSearchers calls are waiting so, it first waits for its turn
-// or for the group to answer another call.
-func (r *routes) backOff(ctx context.Context, g dc.GroupID, d time.Duration) error {
-	s := r.searchFor(g)
+// backOff waits for b's next delay before another attempt on g. If maxSearchers calls are waiting so, it first waits
+// for its turn or for the group to answer another call.
+func (r *routes) backOff(ctx context.Context, g dc.GroupID, b *retry.Backoff) error {
+	s, d := r.searchFor(g), b.Next()
 	select {
 	case s.slots <- struct{}{}:
 	default:
 		select {
 		case s.slots <- struct{}{}:
-			d = maxBackoff
+			d = retry.Around(maxBackoff)
 		case <-s.found:
-			return sleep(ctx, d)
+			retry.Sleep(ctx, d)
+			return ctx.Err()
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 	defer func() { <-s.slots }()
-	return sleep(ctx, d)
+	retry.Sleep(ctx, d)
+	return ctx.Err()
 }
 
 func (r *routes) searchFor(g dc.GroupID) *search {

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
-	mrand "math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -162,7 +162,6 @@ func (c *Client) Query(ctx context.Context, g dc.GroupID, call Call) error {
 // When all replicas have been tried, the caller decides whether to go on.
 func (c *Client) Stream(ctx context.Context, g dc.GroupID, call Call) error {
 	h := c.header(ctx, g)
-	backoff := firstBackoff
 	var last error
 	for _, n := range c.Leader(g) {
 		err := c.attempt(ctx, n, h, call)
@@ -176,8 +175,8 @@ func (c *Client) Stream(ctx context.Context, g dc.GroupID, call Call) error {
 				return err
 			}
 		}
-		if err := sleep(ctx, backoff); err != nil {
-			return err
+		if !retry.Sleep(ctx, retry.Around(firstBackoff)) {
+			return ctx.Err()
 		}
 	}
 	if last == nil {
@@ -269,7 +268,7 @@ func (c *Client) header(ctx context.Context, g dc.GroupID) *dcpb.Header {
 
 // onLeader tries nodes until one answers as the leader or ctx ends.
 func (c *Client) onLeader(ctx context.Context, g dc.GroupID, h *dcpb.Header, call Call) error {
-	backoff := firstBackoff
+	backoff := newBackoff()
 	var last error
 	for {
 		for _, n := range c.Leader(g) {
@@ -294,10 +293,9 @@ func (c *Client) onLeader(ctx context.Context, g dc.GroupID, h *dcpb.Header, cal
 				n = follow(n, err)
 			}
 		}
-		if err := c.backOff(ctx, g, backoff); err != nil {
+		if err := c.backOff(ctx, g, &backoff); err != nil {
 			return c.gaveUp(ctx, g, h.Client != 0, last, last)
 		}
-		backoff = min(2*backoff, maxBackoff)
 	}
 }
 
@@ -389,16 +387,4 @@ func withDefaultDeadline(ctx context.Context) (context.Context, context.CancelFu
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, dc.OpTimeout)
-}
-
-// sleep waits about d (jittered by half) or until ctx ends, whose error it then returns.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d/2 + mrand.N(d))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

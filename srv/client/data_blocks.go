@@ -208,13 +208,13 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 func persist(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	for backoff := firstBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	for backoff := newBackoff(); ; {
 		err := attempt(ctx)
 		if err == nil || !retriable(err) {
 			return err
 		}
-		if ended := sleep(ctx, backoff); ended != nil {
-			return dc.Errorf(dc.KindOf(ended), "", "", "%w", err)
+		if !backoff.Wait(ctx) {
+			return dc.Errorf(dc.KindOf(ctx.Err()), "", "", "%w", err)
 		}
 	}
 }

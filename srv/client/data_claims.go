@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -63,14 +64,15 @@ func (d *Data) Claimed(ino file.Ino) (modes file.Claim, buffer uint64, err error
 // node runs a file that is to be written, or the reverse. reclaim says that the node relies on the claims already.
 func (d *Data) Claim(ctx context.Context, ino file.Ino, want file.Claim, reclaim bool) error {
 	return d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
-		for wait := claimPoll; ; wait = min(2*wait, maxBackoff/4) {
+		backoff := retry.Backoff{First: claimPoll, Max: maxBackoff / 4, Jitter: retry.Around}
+		for {
 			if modes, _, err := d.Claimed(ino); err != nil || modes&want == want {
 				return err
 			}
 			if granted, err := g.claim(ctx, ino, want, reclaim); granted || err != nil {
 				return err
 			}
-			if sleep(ctx, wait) != nil {
+			if !backoff.Wait(ctx) {
 				return dc.Errorf(dc.KindOf(ctx.Err()), "claim", ino.String(),
 					"no lease from a leader of %s in time (is a majority of its nodes up? see dcctl status)", g.name)
 			}

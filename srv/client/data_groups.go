@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -96,7 +97,7 @@ func (d *Data) makeGroups(ctx context.Context, want int) (int, error) {
 		if whole >= want {
 			return want, nil
 		}
-		if sleep(ctx, maxBackoff) != nil {
+		if !retry.Sleep(ctx, retry.Around(maxBackoff)) {
 			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "data spread", "",
 				"%d of %d groups have all their replicas; see dcctl status, and try again", whole, want)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -81,7 +82,7 @@ func (k *leaseKeeper) run() {
 		if dc.KindOf(err) == dc.Unsupported {
 			wait = leaseRefused
 		}
-		if sleep(k.ctx, wait) != nil {
+		if !retry.Sleep(k.ctx, retry.Around(wait)) {
 			return
 		}
 	}

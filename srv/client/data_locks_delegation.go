@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -85,7 +86,7 @@ func (s *fileSession) awaitRecall(ctx context.Context) file.Ino {
 	}
 	if err != nil || out.Unknown { // a new leader is about to be claimed of, which ends all delegations
 		nudge(s.wake)
-		_ = sleep(ctx, maxBackoff)
+		retry.Sleep(ctx, retry.Around(maxBackoff))
 		return 0
 	}
 	return file.Ino(out.Recalled)

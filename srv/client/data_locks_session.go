@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -226,7 +227,7 @@ func (s *fileSession) resolve(ctx context.Context) {
 			}
 		}
 		s.k.mu.Unlock()
-		_ = sleep(ctx, maxBackoff)
+		retry.Sleep(ctx, retry.Around(maxBackoff))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -46,7 +47,7 @@ func (g *dataGroup) find(ctx context.Context) (dc.GroupID, error) {
 		if dc.KindOf(err) != dc.NotFound {
 			return id, err
 		}
-		if sleep(ctx, maxBackoff) != nil {
+		if !retry.Sleep(ctx, retry.Around(maxBackoff)) {
 			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "find group", g.name, "this node does not know the group yet")
 		}
 	}
@@ -145,7 +146,8 @@ func (d *Data) cacheOf(ino file.Ino) *fileCache { return d.groups[d.GroupOf(ino.
 func (d *Data) follow(ctx context.Context, slot uint16, call func(context.Context, *dataGroup) error) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	for wait := time.Millisecond; ; wait = min(2*wait, maxBackoff/4) {
+	backoff := retry.Backoff{First: time.Millisecond, Max: maxBackoff / 4, Jitter: retry.Around}
+	for {
 		g := &d.groups[d.GroupOf(slot)]
 		err := call(ctx, g)
 		if dc.KindOf(err) != dc.WrongEpoch {
@@ -154,7 +156,7 @@ func (d *Data) follow(ctx context.Context, slot uint16, call func(context.Contex
 		if _, err := g.state(ctx, false); err != nil {
 			return err
 		}
-		if d.GroupOf(slot) == g.number && sleep(ctx, wait) != nil {
+		if d.GroupOf(slot) == g.number && !backoff.Wait(ctx) {
 			return dc.Errorf(dc.KindOf(ctx.Err()), "", "", "%s: %v; does another data group lack a leader? see dcctl status", g.name, err)
 		}
 	}

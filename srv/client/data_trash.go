@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -37,7 +38,7 @@ func (d *Data) AwaitTrash(ctx context.Context, sinceMs int64) bool {
 			return err
 		})
 	})
-	return emptying.Load() && sleep(ctx, trashPoll) == nil
+	return emptying.Load() && retry.Sleep(ctx, retry.Around(trashPoll))
 }
 
 // Trashless tells whether the cluster has never had a trash. It asks only the group of dir, which may not know.

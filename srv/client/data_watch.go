@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -165,7 +166,7 @@ func (w *treeWatch) ask(f *changeFeed, wait bool) {
 		if a.err != nil && ctx.Err() != nil {
 			a.err = dc.Unavailable
 		} else if a.err != nil && retriable(a.err) {
-			_ = sleep(ctx, maxBackoff) // the next request follows at once
+			retry.Sleep(ctx, retry.Around(maxBackoff)) // the next request follows at once
 		}
 		select {
 		case w.answers <- a:

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
@@ -141,13 +142,14 @@ const buildPoll = 200 * time.Millisecond
 func whileBuilding(ctx context.Context, try func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	for pause := firstBackoff; ; pause = min(2*pause, buildPoll) {
+	backoff := retry.Backoff{First: firstBackoff, Max: buildPoll, Jitter: retry.Around}
+	for {
 		err := try()
 		if end, _ := ctx.Deadline(); !errors.Is(err, dc.Busy) || time.Until(end) < 5*buildPoll {
 			return err
 		}
-		if err := sleep(ctx, pause); err != nil {
-			return err
+		if !backoff.Wait(ctx) {
+			return ctx.Err()
 		}
 	}
 }

@@ -103,15 +103,14 @@ func (h *rowHolder) run(closing <-chan struct{}) {
 	inUse, stop := context.WithCancel(ctx)
 	var connecting sync.WaitGroup
 	connecting.Go(func() {
-		for wait := firstBackoff; inUse.Err() == nil; wait = min(2*wait, maxBackoff) {
+		for backoff := newBackoff(); inUse.Err() == nil; backoff.Wait(inUse) {
 			last := h.last
 			_ = h.c.Stream(ctx, h.group, func(ctx context.Context, cc grpc.ClientConnInterface, hd *dcpb.Header) error {
 				return h.connection(ctx, inUse, cc, hd)
 			})
 			if h.last != last { // a new leader is probably about to wait for this node
-				wait = firstBackoff
+				backoff.Reset()
 			}
-			_ = sleep(inUse, wait)
 		}
 	})
 	h.awaitIdle(closing)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
@@ -74,7 +75,7 @@ func (k *KV) reshape(ctx context.Context, t Descriptor, route string, call kvCha
 		}
 		if wrongEpoch(err) {
 			if err = inTime(ctx, "kv.ctl", "the range is being moved; try again, or see .dc/top"); err == nil {
-				_ = sleep(ctx, 2*firstBackoff)
+				retry.Sleep(ctx, retry.Around(2*firstBackoff))
 				continue
 			}
 		}
@@ -115,7 +116,7 @@ func (k *KV) move(ctx context.Context, t Descriptor, route string, to dc.GroupID
 		if !wrongEpoch(err) && !errors.Is(err, dc.Again) {
 			return err
 		}
-		_ = sleep(ctx, 2*firstBackoff)
+		retry.Sleep(ctx, retry.Around(2*firstBackoff))
 	}
 }
 
@@ -186,7 +187,7 @@ func (k *KV) wholeGroups(ctx context.Context, want int) ([]uint64, error) {
 		if err != nil {
 			return nil, err
 		}
-		_ = sleep(ctx, 100*time.Millisecond)
+		retry.Sleep(ctx, retry.Around(100*time.Millisecond))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -258,24 +259,25 @@ func kvCall[R any](ctx context.Context, route func(context.Context, dc.GroupID, 
 
 // A detour is a request's waiting for a range that is on its way.
 type detour struct {
-	since time.Time
-	wait  time.Duration
+	since   time.Time
+	backoff retry.Backoff
 }
 
 // again returns when a request that was refused is to be tried again: the first time at once. Its error says why not.
 func (d *detour) again(ctx context.Context, refusal error) error {
 	if d.since.IsZero() {
-		d.since, d.wait = time.Now(), 2*time.Millisecond
+		d.since = time.Now()
+		d.backoff = retry.Backoff{First: 2 * time.Millisecond, Max: maxBackoff, Factor: 1.5, Jitter: retry.Around}
 		return nil
 	}
-	if err := sleep(ctx, d.wait); errors.Is(err, context.Canceled) {
+	d.backoff.Wait(ctx)
+	if err := ctx.Err(); errors.Is(err, context.Canceled) {
 		return dc.Errorf(dc.Interrupted, "", "", "interrupted; nothing was changed")
 	} else if err != nil || time.Since(d.since) > dc.OpTimeout {
 		return dc.Errorf(dc.Unavailable, "kv.route", "",
 			"no group took the request in time (does every group have a majority? see dcctl status); nothing was "+
 				"changed: %w", refusal)
 	}
-	d.wait = min(d.wait*3/2, maxBackoff)
 	return nil
 }
 

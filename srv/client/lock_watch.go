@@ -56,7 +56,7 @@ const watchSilence = 25 * time.Second
 // ctx does, when fn returns an error (which it returns), or when what is to be told next is compacted away (dc.Stale, naming the oldest
 // revision kept).
 func (l *Lock) Watch(ctx context.Context, w LockWatch, fn func(LockRevision) error) error {
-	backoff := firstBackoff
+	backoff := newBackoff()
 	for {
 		var stopped error
 		told := false
@@ -82,13 +82,12 @@ func (l *Lock) Watch(ctx context.Context, w LockWatch, fn func(LockRevision) err
 			return err
 		}
 		if told {
-			backoff = firstBackoff
+			backoff.Reset()
 		}
 		g, _ := l.c.Group(LockGroup) // zero while it is unknown, which all watches then share
-		if err := l.c.backOff(ctx, g, backoff); err != nil {
+		if err := l.c.backOff(ctx, g, &backoff); err != nil {
 			return dc.Errorf(dc.KindOf(err), "lock.watch", w.Path, "%w", err)
 		}
-		backoff = min(2*backoff, maxBackoff)
 	}
 }
 

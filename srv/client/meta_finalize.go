@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -29,8 +30,8 @@ func (m *Meta) Finalize(ctx context.Context) (reply *dcpb.FinalizeReply, err err
 		if err := m.c.Stream(ctx, dc.MetaGroup, call); err == nil || !retriable(err) {
 			return reply, err
 		}
-		if err := sleep(ctx, maxBackoff); err != nil {
-			return nil, dc.Errorf(dc.KindOf(err), "finalize", "", "the outcome is unknown: finalize again")
+		if !retry.Sleep(ctx, retry.Around(maxBackoff)) {
+			return nil, dc.Errorf(dc.KindOf(ctx.Err()), "finalize", "", "the outcome is unknown: finalize again")
 		}
 	}
 }

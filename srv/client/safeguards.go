@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
@@ -131,8 +132,8 @@ func (t *Topics) EndTrash(ctx context.Context, d *command.MetaDescriptor) error 
 // awaitEnd returns the command for a home once no node has the id cached under an earlier name. Otherwise a write that
 // is meant for a new table of that name could go to the restored one.
 func awaitEnd(ctx context.Context, d *command.MetaDescriptor) (_ *command.EndTrash, err error) {
-	if d.Trash.GetRenamed() {
-		err = sleep(ctx, descriptorTTL+descriptorTTL/10)
+	if d.Trash.GetRenamed() && !retry.Sleep(ctx, descriptorTTL+descriptorTTL/10) {
+		err = ctx.Err()
 	}
 	return &command.EndTrash{Id: d.Id, Drops: d.Drops, Restore: !d.Dropping}, err
 }

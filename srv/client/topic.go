@@ -273,7 +273,7 @@ func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID, o statOpt
 // for that reason.
 func (t *Topics) withLayout(ctx context.Context, d Descriptor, fn func(*layout) error) error {
 	l, err := t.layout(ctx, d)
-	for backoff := firstBackoff; err == nil; {
+	for backoff := newBackoff(); err == nil; {
 		refused := fn(l)
 		if !errors.Is(refused, dc.Conflict) && !errors.Is(refused, dc.Invalid) {
 			return refused
@@ -285,10 +285,9 @@ func (t *Topics) withLayout(ctx context.Context, d Descriptor, fn func(*layout) 
 		if errors.Is(refused, dc.Invalid) {
 			return refused
 		}
-		if err := sleep(ctx, backoff); err != nil { // a parcel is on its way to the group that refused
-			return dc.Errorf(dc.KindOf(err), "", "", "%v", refused)
+		if !backoff.Wait(ctx) { // a parcel is on its way to the group that refused
+			return dc.Errorf(dc.KindOf(ctx.Err()), "", "", "%v", refused)
 		}
-		backoff = min(2*backoff, maxBackoff)
 	}
 	return err
 }

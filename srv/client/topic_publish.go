@@ -58,13 +58,13 @@ const togetherBytes = 64 * dc.KiB
 func (t *Topics) Publish(ctx context.Context, d Descriptor, messages []Outgoing) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	for backoff := firstBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	for backoff := newBackoff(); ; {
 		err := t.publish(ctx, d, messages, func(n int64) bool { return t.pending.Acquire(ctx, n) == nil })
 		if !errors.Is(err, dc.Again) {
 			return wrap(err, "topic.publish", d.Name)
 		}
-		if ended := sleep(ctx, backoff); ended != nil {
-			return dc.Errorf(dc.KindOf(ended), "topic.publish", d.Name, "nothing was published: %v", err)
+		if !backoff.Wait(ctx) {
+			return dc.Errorf(dc.KindOf(ctx.Err()), "topic.publish", d.Name, "nothing was published: %v", err)
 		}
 	}
 }

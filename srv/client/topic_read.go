@@ -187,7 +187,7 @@ func (t *Topics) Follow(ctx context.Context, d Descriptor, cursors []TopicCursor
 
 // listen hears a stream of g's leader until heard returns false, and opens it anew when it breaks or falls silent.
 func listen[R any](ctx context.Context, c *Client, g dc.GroupID, open func(context.Context, dcpb.TopicsClient, *dcpb.Header) (grpc.ServerStreamingClient[R], error), heard func(*R) bool) error {
-	backoff := firstBackoff
+	backoff := newBackoff()
 	once := func(outer context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		ctx, cancel := context.WithCancel(outer)
 		defer cancel()
@@ -204,7 +204,7 @@ func listen[R any](ctx context.Context, c *Client, g dc.GroupID, open func(conte
 				return nil
 			}
 			silence.Reset(2 * dc.TopicLifeSign)
-			backoff = firstBackoff
+			backoff.Reset()
 		}
 		if errors.Is(err, io.EOF) || dc.KindOf(rpc.FromStatus(err)) == dc.Interrupted {
 			return dc.Unavailable
@@ -215,9 +215,8 @@ func listen[R any](ctx context.Context, c *Client, g dc.GroupID, open func(conte
 		if err := c.Stream(ctx, g, once); err == nil || !retriable(err) && ctx.Err() == nil {
 			return err
 		}
-		if err := c.backOff(ctx, g, backoff); err != nil {
+		if err := c.backOff(ctx, g, &backoff); err != nil {
 			return err
 		}
-		backoff = min(2*backoff, maxBackoff)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
@@ -113,7 +114,8 @@ func (t *Topics) spread(ctx context.Context, l *layout, n int) ([]uint64, error)
 	}
 	began := time.Now()
 	usable, coming, err := t.meta.TopicGroups(ctx, n)
-	for err == nil && coming && time.Since(began) < newGroupsWait && sleep(ctx, 100*time.Millisecond) == nil {
+	for err == nil && coming && time.Since(began) < newGroupsWait &&
+		retry.Sleep(ctx, retry.Around(100*time.Millisecond)) {
 		usable, coming, err = t.meta.TopicGroups(ctx, n)
 	}
 	if err != nil {

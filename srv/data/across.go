@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -250,8 +251,8 @@ func uninterrupted(ctx context.Context) (context.Context, context.CancelFunc) {
 type backoff struct{ last time.Duration }
 
 func (b *backoff) pause(ctx context.Context, op string) error {
-	b.last = min(max(2*b.last, firstWait), longestWait)
-	if !pause(ctx, b.last/2+rand.N(b.last)) {
+	b.last = retry.Backoff{First: firstWait, Max: longestWait}.After(b.last)
+	if !retry.Sleep(ctx, retry.Around(b.last)) {
 		return dc.Errorf(dc.Unavailable, op, "",
 			"waiting for a change in another data group, or for a slot to finish moving: %w", ctx.Err())
 	}

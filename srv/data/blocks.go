@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/block"
 )
@@ -230,7 +231,7 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 			}
 		}
 		n, err := b.kept.remove(gone, unnamed, asked, b.store.Delete)
-		if deleted += n; err != nil || len(page) == collectPage && !pause(ctx, collectBetween) {
+		if deleted += n; err != nil || len(page) == collectPage && !retry.Sleep(ctx, collectBetween) {
 			return deleted, cmp.Or(err, ctx.Err())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 )
 
@@ -238,7 +239,7 @@ func (c *care) scan(ctx context.Context) {
 			if c.round(ctx) == nil {
 				continue
 			}
-			pause(ctx, c.cfg.Every)
+			retry.Sleep(ctx, c.cfg.Every)
 		case idle && (ticks >= balanceEvery || c.balancing.Load()):
 			if c.balance(ctx) {
 				continue

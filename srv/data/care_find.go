@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/machine/data"
 )
@@ -173,5 +174,5 @@ func (c *care) takeRetries() {
 	for id := range c.retries {
 		c.noteLocked(id, 0)
 	}
-	c.retries, c.retry = map[file.BlockID]bool{}, min(2*c.retry, retryMost)
+	c.retries, c.retry = map[file.BlockID]bool{}, retry.Backoff{First: retryFirst, Max: retryMost}.After(c.retry)
 }

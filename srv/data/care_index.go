@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/machine/data"
 )
@@ -176,7 +177,7 @@ func (c *care) buildIndex(ctx context.Context) {
 			c.say("cannot index the blocks: " + err.Error())
 			wait = retryFirst
 		}
-		if complete || !pause(ctx, wait) {
+		if complete || !retry.Sleep(ctx, wait) {
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -51,7 +52,7 @@ func (c *care) watch(ctx context.Context, listed chan<- struct{}) {
 			close(listed)
 			listed = nil
 		}
-		if !pause(ctx, c.cfg.Every) {
+		if !retry.Sleep(ctx, c.cfg.Every) {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/machine/data"
 )
@@ -84,7 +85,7 @@ func (c *care) round(ctx context.Context) error {
 		if len(page) < scanPage {
 			break
 		}
-		if !pause(ctx, scanBetween) {
+		if !retry.Sleep(ctx, scanBetween) {
 			return ctx.Err()
 		}
 	}

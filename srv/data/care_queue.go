@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/rate"
 )
 
 const (
@@ -21,20 +22,16 @@ const (
 
 // A budget limits what one node sends, or receives, for one group.
 type budget struct {
-	freeAt  time.Time // when what it was given has had its time at the rate
-	batches int       // under way
+	bucket  rate.Bucket
+	batches int // under way
 }
 
-func (b *budget) ready(now time.Time) bool { return b.batches < maxNodeBatches && !b.freeAt.After(now) }
+func (b *budget) ready(now time.Time) bool {
+	return b.batches < maxNodeBatches && b.bucket.Debt(now) == 0
+}
 
-func (b *budget) spend(now time.Time, bytes int, rate int64) {
-	if rate <= 0 {
-		return
-	}
-	if earliest := now.Add(-2 * dispatchEvery); b.freeAt.Before(earliest) {
-		b.freeAt = earliest
-	}
-	b.freeAt = b.freeAt.Add(time.Duration(float64(bytes) / float64(rate) * float64(time.Second)))
+func (b *budget) spend(now time.Time, bytes int, perSecond int64) {
+	b.bucket.Charge(now, int64(bytes), perSecond, 2*dispatchEvery)
 }
 
 // nodeRate is this group's part of what a node may send, and receive, in a second; 0 is no limit. Groups do not

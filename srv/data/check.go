@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -249,7 +250,7 @@ func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map
 		if err != nil || !doubt || late {
 			return members, page, err
 		}
-		if !pause(ctx, c.cfg.Every/4) {
+		if !retry.Sleep(ctx, c.cfg.Every/4) {
 			return nil, nil, dc.Wrap(ctx.Err(), "data check", "")
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/replica"
@@ -95,7 +96,7 @@ func (s *Service) takeTemporary(ctx context.Context, want file.Snapshot) (file.S
 
 // tendTemporary cleans up after clones that have died. It has no timer while there are no temporary snapshots.
 func (s *Service) tendTemporary(ctx context.Context, r replica.Replica, t *term) {
-	for pause(ctx, scheduleRetry) {
+	for retry.Sleep(ctx, scheduleRetry) {
 		if !s.dropAbandoned(ctx, r) {
 			select {
 			case <-ctx.Done():

@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -68,7 +69,7 @@ func bytesOf(blocks []*dcpb.DataLocation) (n int64) {
 // slowDown delays a commit of blocks to a file whose compaction does not keep up: else dead bytes would fill the disks.
 func (s *Service) slowDown(ctx context.Context, g dc.GroupID, ino file.Ino, blocks []*dcpb.DataLocation) {
 	if t := s.leaders.Of(g); t != nil && len(blocks) > 0 && t.worn.isAhead(ino) {
-		pause(ctx, min(aheadPause, time.Duration(bytesOf(blocks))*time.Second/aheadRate))
+		retry.Sleep(ctx, min(aheadPause, time.Duration(bytesOf(blocks))*time.Second/aheadRate))
 	}
 }
 
@@ -89,14 +90,14 @@ func (s *Service) tendExtents(ctx context.Context, r replica.Replica, t *term) {
 		} else if hurry {
 			continue
 		}
-		pause(ctx, rest)
+		retry.Sleep(ctx, rest)
 	}
 }
 
 // compactTurn goes on through a file until it has copied a stretch.
 func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) error {
 	if d, _ := delegationOf(r, p.ino); d != nil { // a recall would end its node's session, or drop a silent node's log
-		pause(ctx, delegatedRest)
+		retry.Sleep(ctx, delegatedRest)
 		return nil
 	}
 	for range turnStretches {

@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -81,7 +82,7 @@ func (hs *holders) want(id uint64, ino file.Ino) (revoked bool) {
 	}
 	if was, known := hs.shared[ino]; known || len(hs.shared) < maxShared {
 		if now.After(was.until) {
-			was.pause = min(max(2*was.pause, sharedLeast), sharedMost)
+			was.pause = retry.Backoff{First: sharedLeast, Max: sharedMost}.After(was.pause)
 		}
 		hs.shared[ino] = sharedInode{now.Add(was.pause), was.pause}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -128,7 +129,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		case <-tick.C:
 		case <-t.kick:
 			// Names go in bursts: a moment later there are more of them to purge in one command.
-			if !pause(ctx, sweepEvery/20) {
+			if !retry.Sleep(ctx, sweepEvery/20) {
 				return
 			}
 		}
@@ -165,17 +166,6 @@ func (s *Service) report(ctx context.Context, r replica.Replica, sweep string, e
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
-
 // prune works on the trees that are being removed, a command each in turn, so that a small one does not wait for a large one. It stops after sweepEvery, so that
 // what has lost its name is purged meanwhile, and tells whether none is left. After a command it pauses for as long as that took: each climbs to
 // the top of its tree, which may be of any depth, and the group applies nothing else meanwhile.
@@ -199,7 +189,7 @@ func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean 
 			s.cfg.Log.Info("a tree could not be removed completely; the rest is visible again",
 				"group", r.Group(), "inode", top.Ino, "parent", top.Parent)
 		}
-		if !pause(ctx, time.Since(proposed)) {
+		if !retry.Sleep(ctx, time.Since(proposed)) {
 			return false, ctx.Err()
 		}
 	}

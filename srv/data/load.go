@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -181,7 +182,7 @@ func countInodes(ctx context.Context, r replica.Replica) (*dcpb.DataWeighReply, 
 			if err := r.Local(func(rd storage.Reader) error { n, from = data.CountInodes(rd, from, countPage); return nil }); err != nil {
 				return nil, err
 			}
-			if !pause(ctx, time.Since(began)) {
+			if !retry.Sleep(ctx, time.Since(began)) {
 				return nil, dc.Wrap(ctx.Err(), "weigh slots", "")
 			}
 		}

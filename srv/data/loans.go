@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -63,7 +64,7 @@ func (s *Service) tell(ctx context.Context, r replica.Replica, loan uint64) erro
 func (s *Service) tendLoans(ctx context.Context, r replica.Replica, t *term) {
 	var clean uint64 // t.applied when there was nothing to tend
 	var seen map[uint64]time.Time
-	for pause(ctx, tendEvery) {
+	for retry.Sleep(ctx, tendEvery) {
 		at := t.applied.Load()
 		if at == clean {
 			continue

@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -59,7 +60,7 @@ func (s *Service) tendMoves(ctx context.Context, r replica.Replica, t *term) {
 	for ctx.Err() == nil {
 		if err := s.endMove(ctx, r); err != nil {
 			s.report(ctx, r, "move", err)
-			pause(ctx, tendEvery)
+			retry.Sleep(ctx, tendEvery)
 			continue
 		}
 		select {

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -95,7 +96,7 @@ func newPlanner(cfg PlannerConfig, r replica.Replica, t *term, log *slog.Logger)
 
 // run plans until ctx ends, which calls off a move that is not decided.
 func (p *planner) run(ctx context.Context) {
-	for pause(ctx, loadWindow) {
+	for retry.Sleep(ctx, loadWindow) {
 		if !p.cfg.Fleet.IsFirst(p.r.Group()) {
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -29,9 +30,9 @@ func (s *Service) tendLayouts(ctx context.Context, r replica.Replica, t *term) {
 		switch {
 		case err != nil:
 			s.report(ctx, r, "relayout", err)
-			pause(ctx, relayoutBackoff)
+			retry.Sleep(ctx, relayoutBackoff)
 		case ino != 0:
-			pause(ctx, min(time.Since(began), relayoutBackoff))
+			retry.Sleep(ctx, min(time.Since(began), relayoutBackoff))
 		default:
 			select {
 			case <-ctx.Done():

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/machine/data"
@@ -97,7 +98,7 @@ func (s *Service) takeTurns(ctx context.Context, r replica.Replica, was map[sche
 			if next = (turn{began.Truncate(plan.every).Add(plan.every), err != nil}); next.failed {
 				next.due = time.Now().Add(min(plan.every, scheduleRetry))
 			}
-			if !pause(ctx, min(time.Since(began), time.Second)) {
+			if !retry.Sleep(ctx, min(time.Since(began), time.Second)) {
 				return nil, ctx.Err()
 			}
 		}

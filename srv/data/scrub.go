@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // DefaultScrub is how long a scrub of a whole store takes: a disk is read once a week, which nobody feels.
@@ -49,7 +50,7 @@ func (b *Blocks) Scrub(ctx context.Context, self dc.NodeID, period time.Duration
 		if owed < scrubNap {
 			continue
 		}
-		if !pause(ctx, owed) {
+		if !retry.Sleep(ctx, owed) {
 			return bad, ctx.Err()
 		}
 		owed = 0

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/replica"
@@ -268,7 +269,7 @@ func (s *Service) tendCatalog(ctx context.Context, c *catalog) {
 		err := c.inTurn(attempt, func() error { return nil })
 		cancel()
 		if s.report(ctx, c.r, "snapshots", err); err != nil {
-			pause(ctx, sweepEvery)
+			retry.Sleep(ctx, sweepEvery)
 			continue
 		}
 		select {

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -114,7 +115,7 @@ func (s *Service) tendVersions(ctx context.Context, r replica.Replica, u *unrevi
 		for batch := range slices.Chunk(slices.Collect(maps.Keys(kept)), reviewInodes) {
 			c.reviewPaced(ctx, batch)
 		}
-		pause(ctx, sweepEvery)
+		retry.Sleep(ctx, sweepEvery)
 	}
 }
 
@@ -148,7 +149,7 @@ func (c *collector) reviewPaced(ctx context.Context, batch []data.Kept) {
 			c.s.report(ctx, c.r, "versions", err)
 		}
 	}
-	pause(ctx, min(time.Since(began), sweepEvery))
+	retry.Sleep(ctx, min(time.Since(began), sweepEvery))
 }
 
 func (c *collector) review(ctx context.Context, batch []data.Kept) error {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -52,7 +53,7 @@ func (s *Service) tendTrash(ctx context.Context, r replica.Replica, t *term) {
 	k := &trashKeeper{s: s, r: r, t: t}
 	var seen uint64
 	var restUntil time.Time
-	for pause(ctx, trashEvery) {
+	for retry.Sleep(ctx, trashEvery) {
 		if at, now := t.applied.Load(), time.Now(); now.After(restUntil) && (at != seen || now.UnixNano() >= k.due) {
 			var expired []*command.DataExpire
 			err := r.Local(func(rd storage.Reader) error { expired = k.findExpired(rd, now.UnixNano()); return nil })

@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/ranges"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug/debugpb"
 	"missingos/srv/tree"
@@ -53,10 +54,9 @@ func (c *Client) order(ctx context.Context, control *work.Control) error {
 // awaitTasks polls the nodes until their tasks are paused, or no longer. It gives each silent node one chance.
 func (c *Client) awaitTasks(ctx context.Context, req *debugpb.StateRequest, pause bool) error {
 	var silent []dc.NodeID
-	for began, poll := time.Now(), firstPoll; ; poll = min(2*poll, maxPoll) {
-		select {
-		case <-time.After(poll):
-		case <-ctx.Done():
+	poll := retry.Backoff{First: firstPoll, Max: maxPoll}
+	for began := time.Now(); ; {
+		if !poll.Wait(ctx) {
 			return ctx.Err()
 		}
 		s, err := c.status(ctx, req, tree.NodeTimeout, silent)

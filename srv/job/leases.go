@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/storage/command"
 )
@@ -53,7 +54,7 @@ func (t *term) endLeases(ctx context.Context) {
 				"nodes", len(gone), "first", dc.NodeID(gone[0].Id).String())
 			_, _ = t.insist(ctx, expiry(gone...))
 		}
-		pause(ctx, max(next, leaseCheck))
+		retry.Sleep(ctx, max(next, leaseCheck))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -36,7 +37,7 @@ func (t *term) renewSilent(ctx context.Context) {
 	}
 	var calls errgroup.Group
 	calls.SetLimit(maxRenewals)
-	for ; ctx.Err() == nil; pause(ctx, renewEvery) {
+	for ; ctx.Err() == nil; retry.Sleep(ctx, renewEvery) {
 		for node, l := range t.silent() {
 			calls.Go(func() error {
 				if err := t.renew(ctx, node, l.epoch); err != nil {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -113,7 +114,7 @@ func (s *Service) Kind() replica.Kind {
 }
 
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
-	for wait := retryPause; ctx.Err() == nil; pause(ctx, wait) {
+	for wait := retryPause; ctx.Err() == nil; retry.Sleep(ctx, wait) {
 		if s.cfg.Allowed() != nil {
 			continue
 		}
@@ -123,15 +124,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		s.term.CompareAndSwap(t, nil)
 		if ctx.Err() == nil {
 			s.cfg.Log.Warn("the scheduler is restarting", "err", err)
-			wait = min(2*wait, time.Second)
+			wait = retry.Backoff{Max: time.Second}.After(wait)
 		}
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -144,7 +145,7 @@ func (t *term) do(ctx context.Context, id dc.RequestID, c *command.JobsCommand) 
 // insist replicates a command of the term's own, until its outcome is known. An error is the end of the term.
 func (t *term) insist(ctx context.Context, c *command.JobsCommand) (*command.JobsResult, error) {
 	c.Term = t.number
-	for id := t.replica.NewID(); ; pause(ctx, retryPause) {
+	for id := t.replica.NewID(); ; retry.Sleep(ctx, retryPause) {
 		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		res, err := t.do(once, id, c)
 		cancel()
@@ -266,8 +267,8 @@ func (t *term) plan(ctx context.Context) {
 		t.lock()
 		t.broker.Refused(plan)
 		t.mu.Unlock()
-		pause(ctx, backoff)
-		backoff = min(2*backoff+time.Millisecond, retryPause)
+		retry.Sleep(ctx, backoff)
+		backoff = retry.Backoff{First: time.Millisecond, Max: retryPause}.After(backoff)
 	}
 }
 

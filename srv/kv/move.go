@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
 	"missingos/storage"
@@ -114,7 +115,8 @@ func (v *mover) end() {
 	if m := v.current; m.err == nil {
 		delete(v.failed, m.table)
 	} else if !slices.Contains([]dc.Kind{dc.Invalid, dc.NotFound, dc.WrongEpoch}, dc.KindOf(m.err)) {
-		v.failed[m.table] = failure{time.Now(), min(max(2*v.failed[m.table].rest, loadWindow), longestRest)}
+		rest := retry.Backoff{First: loadWindow, Max: longestRest}.After(v.failed[m.table].rest)
+		v.failed[m.table] = failure{time.Now(), rest}
 	}
 	close(v.current.done)
 	v.current, v.trail = nil, nil
@@ -134,7 +136,7 @@ func (t *term) runMoves(ctx context.Context) {
 			if ctx.Err() == nil {
 				t.cfg.Log.Warn("a move of a range is not finished yet", "group", t.r.Group().String(), "err", err)
 			}
-			pause(ctx, retryAfter/4)
+			retry.Sleep(ctx, retryAfter/4)
 			continue
 		}
 		select {
@@ -148,13 +150,6 @@ func (t *term) runMoves(ctx context.Context) {
 			}
 			t.mover.end()
 		}
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 
@@ -277,7 +272,7 @@ func (t *term) release(ctx context.Context, m *command.KVMove) (*command.KVMove,
 	defer cancel()
 	res, err := t.step(brief, command.KVMoveStep_FREEZE, m)
 	for err == nil && res.More { // renames that have begun end first
-		pause(brief, sweepPause)
+		retry.Sleep(brief, sweepPause)
 		res, err = t.step(brief, command.KVMoveStep_FREEZE, m)
 	}
 	if err == nil {

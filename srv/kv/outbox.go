@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -168,12 +169,12 @@ func (t *term) sendOutcomes(ctx context.Context, g uint64) {
 			return
 		}
 		if len(outcomes) == 0 {
-			pause(ctx, finishDelay)
+			retry.Sleep(ctx, finishDelay)
 		} else if _, err := t.carry(ctx, g, &command.KVFinish{Outcomes: outcomes}); err == nil {
 			t.delivered(g, outcomes)
 		} else { // aborts would pile up without a bound
 			t.outbox.remove(g, func(o *command.KVOutcome) bool { return o.Revision == 0 })
-			pause(ctx, resolveAfter)
+			retry.Sleep(ctx, resolveAfter)
 		}
 	}
 }

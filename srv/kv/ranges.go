@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
@@ -70,7 +71,7 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 // count adds rows to the totals of a split in pages, so that no state is held for long and others get the processor. page opens a view, and hands
 // add the rows after a key until that says false; if it ends before, so does the count. It also ends with ctx, which is no error here.
 func count(ctx context.Context, c *command.KVSplit, page func(after []byte, add func(kv.Entry) bool) error) error {
-	for last := []byte(nil); ctx.Err() == nil; pause(ctx, countPause) {
+	for last := []byte(nil); ctx.Err() == nil; retry.Sleep(ctx, countPause) {
 		full, pageEnd := false, c.Bytes+countBytes
 		err := page(last, func(e kv.Entry) bool {
 			c.Rows, c.Bytes, last = c.Rows+1, c.Bytes+uint64(len(e.Key)+len(e.Row.Value)), e.Key

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage/command"
@@ -64,6 +65,6 @@ func awaitRestored(ctx context.Context, r replica.Replica, table uint64) {
 		if record, err := localRecord(r, table); err != nil || !record.Restoring {
 			return
 		}
-		pause(ctx, sweepPause)
+		retry.Sleep(ctx, sweepPause)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -221,6 +222,7 @@ func (t *term) verdicts(
 ) (all []*command.KVVerdict, _ error) {
 	ctx, cancel := withTimeToAnswer(ctx)
 	defer cancel()
+	backoff := retry.Backoff{First: 2 * time.Millisecond, Max: dc.OpTimeout, Jitter: rand.N[time.Duration]}
 	for round := 1; ; round++ {
 		holders, err := t.probe(ctx, checks, remotes)
 		if err != nil {
@@ -241,7 +243,7 @@ func (t *term) verdicts(
 			return all, kv.ErrValuePending
 		}
 		t.reserved.add(yielding, -1)
-		pause(ctx, rand.N(time.Millisecond<<round))
+		backoff.Wait(ctx)
 		t.reserved.add(yielding, +1)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
 	"missingos/storage"
@@ -77,7 +78,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	// From here on t hears of sessions; what it does not hear of is read by takeOver.
 	defer s.leaders.Begin(r.Group(), t)()
 	for !t.takeOver(ctx) {
-		if !sleep(ctx, retryAfter) {
+		if !retry.Sleep(ctx, retryAfter) {
 			return
 		}
 	}
@@ -89,17 +90,6 @@ func (t *term) sessions() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.leases)
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(max(d, 0))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // takeOver begins a new epoch and gives every session its full TTL.
@@ -318,7 +308,7 @@ func (t *term) reapOne(id uint64) func(context.Context) {
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockReap{Session: id})
 		if err != nil {
-			sleep(ctx, retryAfter)
+			retry.Sleep(ctx, retryAfter)
 			return
 		}
 		if !res.More {
@@ -334,7 +324,7 @@ func (t *term) advance(path string) func(context.Context) {
 	return func(ctx context.Context) {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockAdvance{Path: path})
 		if err != nil || res.More {
-			sleep(ctx, retryAfter/10)
+			retry.Sleep(ctx, retryAfter/10)
 			return
 		}
 		t.mu.Lock()

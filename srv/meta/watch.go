@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -194,9 +195,7 @@ func (s *mapStream) follow(ctx context.Context, w *watcher) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		select {
-		case <-time.After(s.hub.pause()):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, s.hub.pause()) {
 			return ctx.Err()
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/metrics/history"
 	"missingos/srv/segment"
@@ -127,10 +128,8 @@ func (s *Service) Run(ctx context.Context) {
 	for at := s.env.Now().Truncate(interval); ; at = s.env.Now().Add(interval / 100).Truncate(interval) {
 		s.sample(ctx, at)
 		now := s.env.Now()
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, now.Truncate(interval).Add(interval).Sub(now)) {
 			return
-		case <-time.After(now.Truncate(interval).Add(interval).Sub(now)):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/meta"
 )
@@ -68,7 +69,7 @@ func (a certAdmin) Rotate(ctx context.Context, _ *dcpb.CertRotateRequest) (*dcpb
 	// Just after an upgrade is finalized, the first node may be about to record its key.
 	for until := time.Now().Add(recordKeyWait); ; {
 		err := a.n.client.Mutate(ctx, dc.MetaGroup, begin)
-		if !errors.Is(err, dc.Busy) || time.Now().After(until) || !pause(ctx, heartbeatEvery/2) {
+		if !errors.Is(err, dc.Busy) || time.Now().After(until) || !retry.Sleep(ctx, heartbeatEvery/2) {
 			return &dcpb.CertRotateReply{}, err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
@@ -181,7 +182,7 @@ func (c *certs) improves(next *pki.Certificate) bool {
 
 // run renews the certificate whenever that is needed, until ctx ends.
 func (c *certs) run(ctx context.Context) {
-	retry := renewRetry
+	backoff := retry.Backoff{First: renewRetry, Max: min(maxRenewRetry, c.lifetime/6)}
 	for {
 		select {
 		case <-ctx.Done():
@@ -190,28 +191,17 @@ func (c *certs) run(ctx context.Context) {
 		}
 		_, nodes := c.n.directory.size()
 		spread := time.Duration(nodes+1) * spreadPerNode
-		if !c.needed() || !pause(ctx, rand.N(spread)) {
+		if !c.needed() || !retry.Sleep(ctx, rand.N(spread)) {
 			continue
 		}
 		err := c.renew(ctx)
 		if err == nil {
-			retry = renewRetry
+			backoff.Reset()
 			c.failing.Store(nil)
 		} else if ctx.Err() == nil {
-			retry = min(2*retry, maxRenewRetry, c.lifetime/6)
 			c.fail(err)
 		}
-		pause(ctx, retry+spread)
-	}
-}
-
-// pause waits for d; false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
+		retry.Sleep(ctx, backoff.Next()+spread)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -126,10 +127,7 @@ func (c *clock) isAgreed() bool {
 func (c *clock) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		c.round(ctx)
-		select {
-		case <-ctx.Done():
-		case <-time.After(clockAgain):
-		}
+		retry.Sleep(ctx, clockAgain)
 		if c.isAgreed() {
 			select {
 			case <-ctx.Done():

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -135,7 +136,7 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 	defer end()
 	changes := d.changes()
 	saving.Go(func() { d.keepSaved(ended, changes) })
-	retry := watchRetry
+	backoff := retry.Backoff{First: watchRetry, Max: maxWatchRetry, Jitter: retry.Around}
 	for ctx.Err() == nil {
 		for _, n := range d.sources() {
 			stream, cancel := context.WithCancel(ctx)
@@ -150,17 +151,13 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 			}
 			d.log.Debug("map stream ended", "node", n, "err", err)
 			if time.Since(started) > maxWatchRetry {
-				retry = watchRetry
+				backoff.Reset()
 				if !d.lagging() {
 					break // it worked for a while: begin with the best source again
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(retry/2 + rand.N(retry)):
-		}
-		retry = min(2*retry, maxWatchRetry)
+		backoff.Wait(ctx)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -53,7 +54,7 @@ func (n *Node) beats(ctx context.Context) error {
 			hurry = firstHeartbeats
 		} else {
 			// Backing off keeps a leader that has fallen behind from getting ten times the heartbeats for it.
-			pause, hurry = hurry, min(hurry*5/4, heartbeatEvery)
+			pause, hurry = hurry, retry.Backoff{Max: heartbeatEvery, Factor: 1.25}.After(hurry)
 		}
 		select {
 		case <-ctx.Done():
@@ -185,10 +186,7 @@ func (n *Node) register(ctx context.Context) {
 			return
 		}
 		n.log.Debug("register", "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(heartbeatEvery):
-		}
+		retry.Sleep(ctx, heartbeatEvery)
 	}
 }
 

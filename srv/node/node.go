@@ -19,6 +19,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
@@ -380,10 +381,7 @@ func (n *Node) found(ctx context.Context) {
 				cancel()
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(20 * time.Millisecond):
-		}
+		retry.Sleep(ctx, 20*time.Millisecond)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -107,21 +108,17 @@ func (p prober) run(ctx context.Context) {
 		}
 		// A round that has timed out is followed by the next at once.
 		took := time.Since(began)
-		pause := jitter(probeEvery) - took
+		// The jitter spreads over a whole period. With less, probes stay in step with a peer that stalls periodically,
+		// and can miss the stalls for many rounds.
+		pause := retry.Around(probeEvery) - took
 		if took < probeTimeout && p.links.undecided() {
-			pause = jitter(recheckEvery)
+			pause = retry.Around(recheckEvery)
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }
-
-// jitter spreads over a whole period. With less, probes stay in step with a peer that stalls periodically, and can
-// miss the stalls for many rounds.
-func jitter(period time.Duration) time.Duration { return period/2 + rand.N(period) }
 
 func (p prober) askAll(ctx context.Context) []probeResult {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)

@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dc/retry"
 	"missingos/srv/pki"
 )
 
@@ -100,10 +101,8 @@ func (n *Node) applyAdminReset(ctx context.Context, reset adminReset) error {
 		if err == nil || dc.KindOf(err) != dc.Unavailable && dc.KindOf(err) != dc.NotLeader {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, resetAdminRetry) {
 			return ctx.Err()
-		case <-time.After(resetAdminRetry):
 		}
 	}
 }

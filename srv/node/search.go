@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
@@ -52,14 +53,10 @@ func (n *Node) findAtStart(ctx context.Context) {
 
 // findNodes searches whenever there is a reason, until ctx ends.
 func (n *Node) findNodes(ctx context.Context) {
-	pause, lonely, searches := searchEvery, 0, 0
+	backoff := retry.Backoff{First: searchEvery, Max: maxSearchPause, Jitter: retry.Around}
+	lonely, searches := 0, 0
 	var warned time.Time
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(jitter(pause)):
-		}
+	for backoff.Wait(ctx) {
 		s, lost := n.newSearch(), !n.directory.fresh(mapFreshness)
 		switch searches++; {
 		case !lost:
@@ -70,8 +67,8 @@ func (n *Node) findNodes(ctx context.Context) {
 		default:
 			s.findMeta(ctx)
 		}
-		if pause = min(2*pause, maxSearchPause); len(s.tried) == 0 && !lost {
-			pause = searchEvery
+		if len(s.tried) == 0 && !lost {
+			backoff.Reset()
 		}
 		if lonely++; !lost || len(s.answered) > 0 || len(s.tried) == 0 {
 			if !warned.IsZero() {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/retry"
 )
 
 // A node that cannot write at all is down, but its process stays and starts it again when the cause has gone.
@@ -47,17 +49,15 @@ func startWhenPossible(ctx context.Context, cfg Config) (*Node, error) {
 			if err == nil || !isShortage(err) {
 				return n, err
 			}
-			why, pause = err.Error(), min(2*pause, maxStartPause)
+			why, pause = err.Error(), retry.Backoff{Max: maxStartPause}.After(pause)
 		}
 		// Figures follow the colon, and change all the time.
 		if cause, _, _ := strings.Cut(why, ":"); cause != logged && cfg.Log != nil {
 			logged = cause
 			cfg.Log.Error("the node cannot start, and waits until it can", "dir", cfg.Dir, "why", why)
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return nil, nil
-		case <-time.After(pause):
 		}
 	}
 }

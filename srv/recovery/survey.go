@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/meta"
 	"missingos/storage/block"
@@ -39,10 +40,8 @@ func (p *Plan) survey(ctx context.Context) error {
 		if err == nil || try == settleTries {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, settlePause) {
 			return dc.Wrap(ctx.Err(), "recover", "")
-		case <-time.After(settlePause):
 		}
 		for _, m := range p.members {
 			m.survey = nil

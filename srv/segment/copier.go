@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -76,7 +77,8 @@ func (c *Copier) Run(ctx context.Context) {
 	timer, sweep := time.NewTimer(startDelay), time.NewTicker(sweepWait)
 	defer timer.Stop()
 	defer sweep.Stop()
-	for retry := firstRetry; ; {
+	backoff := retry.Backoff{First: firstRetry, Max: lastRetry}
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -88,10 +90,9 @@ func (c *Copier) Run(ctx context.Context) {
 		}
 		if c.Sync(ctx) == nil {
 			timer.Reset(expireWait)
-			retry = firstRetry
+			backoff.Reset()
 		} else {
-			timer.Reset(retry)
-			retry = min(2*retry, lastRetry)
+			timer.Reset(backoff.Next())
 		}
 	}
 }

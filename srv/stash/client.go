@@ -12,6 +12,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -100,11 +101,9 @@ func (c *Client) do(ctx context.Context, req *dcpb.StashRequest) (reply *dcpb.St
 				return reply, err
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, retryPause) {
 			return nil, dc.Errorf(dc.KindOf(ctx.Err()), "stash", req.Path, "no full member has answered: %v",
 				cmp.Or(err, ctx.Err()))
-		case <-time.After(retryPause):
 		}
 		if members := c.members(); len(members) > 0 {
 			member = members[turn%len(members)]

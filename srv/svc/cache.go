@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
 
@@ -132,7 +133,7 @@ func (c *Cache) Run(ctx context.Context) {
 		var idle <-chan time.Time
 		if names := c.names(); c.all || len(names) > 0 {
 			following.Go(func() {
-				for c.follow(streamCtx, names); sleep(streamCtx, retryPause); {
+				for c.follow(streamCtx, names); retry.Sleep(streamCtx, retryPause); {
 					c.follow(streamCtx, names)
 				}
 			})
@@ -141,7 +142,7 @@ func (c *Cache) Run(ctx context.Context) {
 			}
 		}
 		// A stream gets a moment to deliver, so that lookups of ever new names cannot keep it from doing so.
-		sleep(ctx, 20*time.Millisecond)
+		retry.Sleep(ctx, 20*time.Millisecond)
 		select {
 		case <-c.reopen:
 		case <-idle:

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/longlock"
@@ -65,7 +66,7 @@ func newLeader(jobs Jobs, over <-chan struct{}) *leader {
 
 // run follows the jobs while somebody watches.
 func (l *leader) run(ctx context.Context) {
-	if !sleep(ctx, settleTime) {
+	if !retry.Sleep(ctx, settleTime) {
 		return
 	}
 	close(l.settled)
@@ -80,7 +81,7 @@ func (l *leader) run(ctx context.Context) {
 			began := time.Now()
 			_ = l.refresh(ctx, true) // without a quorum the watchers keep what they have
 			// This keeps the share of the leader's time small, however many tasks there are.
-			sleep(ctx, min(10*time.Since(began), time.Second))
+			retry.Sleep(ctx, min(10*time.Since(began), time.Second))
 		}
 	}
 }
@@ -314,15 +315,5 @@ func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
-	}
-}
-
-// sleep tells whether the time has passed before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

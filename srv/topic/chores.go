@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
@@ -30,7 +31,7 @@ func (t *term) chore(ctx context.Context, name string, b bell, step func(context
 			t.log.Warn("a background task of a topic group keeps failing", "work", name, "err", err)
 			quiet = time.Now()
 		}
-		sleep(ctx, retryAfter)
+		retry.Sleep(ctx, retryAfter)
 	}
 }
 

@@ -75,8 +75,6 @@ func (b bell) wait(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-func sleep(ctx context.Context, d time.Duration) bool { return bell(nil).wait(ctx, d) }
-
 // lead runs one term.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	var wg sync.WaitGroup

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 )
@@ -77,7 +78,7 @@ func (s *Service) collect(ctx context.Context) {
 			return
 		}
 		fresh := slices.DeleteFunc(s.kept.all(), func(k *keptOp) bool { return k.spans.Load() != nil })
-		if !pause(ctx, collectDelay) {
+		if !retry.Sleep(ctx, collectDelay) {
 			return
 		}
 		g := s.newGathering()
@@ -88,17 +89,5 @@ func (s *Service) collect(ctx context.Context) {
 		for _, k := range fresh {
 			k.spans.Store(new(g.spans.of(k.op.ID, MaxKeptSpans)))
 		}
-	}
-}
-
-// pause returns false if ctx ends before d has passed.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 	"missingos/srv/tree"
@@ -169,7 +170,7 @@ func (s *Service) EndChildren(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()
 	for _, l := range lives {
-		for l.openFiles.Load() > 0 && pause(ctx, time.Millisecond) {
+		for l.openFiles.Load() > 0 && retry.Sleep(ctx, time.Millisecond) {
 		}
 		l.end()
 	}
@@ -206,7 +207,7 @@ func (r *remotes) run(ctx context.Context, watching chan<- struct{}) {
 		} else if started != nil {
 			close(started)
 		}
-		if !pause(ctx, rejoinEvery+time.Duration(len(all))*time.Millisecond) {
+		if !retry.Sleep(ctx, rejoinEvery+time.Duration(len(all))*time.Millisecond) {
 			return
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 )
 
@@ -110,7 +111,7 @@ func (e *exporter) run(ctx context.Context) {
 		kept, droppedKept := e.kept.Take(nil)
 		ordinary, dropped := e.ordinary.Take(nil)
 		e.dropped.Add(droppedKept + dropped)
-		if !pause(ctx, exportDelay) { // for the followers' spans
+		if !retry.Sleep(ctx, exportDelay) { // for the followers' spans
 			return
 		}
 		e.export(ctx, append(kept, ordinary...), tasks)

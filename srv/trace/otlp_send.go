@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -41,7 +41,8 @@ type exportReply struct {
 // begins to fail, and when it works again.
 func (e *exporter) send(ctx context.Context) {
 	defer e.client.CloseIdleConnections()
-	for failing, backoff := false, firstExportBackoff; ; {
+	backoff := retry.Backoff{First: firstExportBackoff, Max: maxExportBackoff, Jitter: retry.Below}
+	for failing := false; ; {
 		var r exportRequest
 		select {
 		case r = <-e.queue:
@@ -58,11 +59,10 @@ func (e *exporter) send(ctx context.Context) {
 				e.s.cfg.Log.Info("exporting spans again")
 			}
 			if failing = reply.err != nil; !reply.retry {
-				backoff = firstExportBackoff
+				backoff.Reset()
 				break
 			}
-			again = pause(ctx, max(reply.retryAfter, backoff/2+rand.N(backoff/2))) && !e.overflowed.Load()
-			backoff = min(2*backoff, maxExportBackoff)
+			again = retry.Sleep(ctx, max(reply.retryAfter, backoff.Next())) && !e.overflowed.Load()
 		}
 		e.queuedBytes.Add(-int64(len(r.body)))
 		dropped := r.spans

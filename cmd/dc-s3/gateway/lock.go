@@ -9,6 +9,7 @@ import (
 	"github.com/versity/versitygw/s3err"
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/s3state"
 )
 
@@ -56,12 +57,13 @@ func (l *lock) acquire(path string, timeout <-chan time.Time) (err error) {
 }
 
 func (f file) flock(timeout <-chan time.Time) error {
-	for wait := lockPoll; ; wait = min(wait+wait/8, maxLockPoll) {
+	poll := retry.Backoff{First: lockPoll, Max: maxLockPoll, Factor: 1.125}
+	for {
 		if err := unix.Flock(f.fd(), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK {
 			return err
 		}
 		select {
-		case <-time.After(wait):
+		case <-time.After(poll.Next()):
 		case <-timeout:
 			return s3err.GetAPIError(s3err.ErrSlowDown)
 		}

@@ -12,6 +12,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/proxy"
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -125,21 +126,19 @@ func (s *session) answer(ctx context.Context, claim proxy.Placement) {
 }
 
 func (s *session) sendCredentials(ctx context.Context) {
-	for pause := firstRetry; ctx.Err() == nil; {
+	backoff := retry.Backoff{First: firstRetry, Max: lastRetry}
+	for ctx.Err() == nil {
 		issued, err := s.credentials.get(ctx, s.task.Attempt.Job)
 		if err == nil {
 			s.send(proxy.Update{Credential: &issued.Credential})
 			issued.awaitRenewal(ctx)
-			pause = firstRetry
+			backoff.Reset()
 			continue
 		}
-		if pause < lastRetry && 2*pause >= lastRetry { // once, when it is no passing failure
+		pause := backoff.Next()
+		if pause < lastRetry && backoff.After(pause) == lastRetry { // once, when it is no passing failure
 			s.cfg.Note(s.task, fmt.Sprintf("the job's certificate cannot be issued: %v", err), nil)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
-		pause = min(2*pause, lastRetry)
+		retry.Sleep(ctx, pause)
 	}
 }

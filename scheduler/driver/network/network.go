@@ -16,6 +16,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/proxy"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/pki"
 )
 
@@ -156,13 +157,15 @@ func openShim(p *driver.Process) (shim, namespace *os.File, err error) {
 func (n *Networks) listen(port uint32) (*os.File, error) {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
-	for pause := time.Millisecond; ; pause *= 2 {
+	backoff := retry.Backoff{First: time.Millisecond, Max: time.Second / 4}
+	for {
 		l, err := config.Listen(n.ctx, "tcp", net.JoinHostPort(n.cfg.Host, strconv.Itoa(int(port))))
 		if err == nil {
 			defer l.Close()
 			return l.(*net.TCPListener).File()
 		}
-		if !errors.Is(err, unix.EADDRINUSE) || pause > time.Second/4 {
+		pause := backoff.Next()
+		if !errors.Is(err, unix.EADDRINUSE) || pause == backoff.Max {
 			return nil, err
 		}
 		time.Sleep(pause)

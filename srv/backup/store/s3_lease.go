@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 )
 
 // S3 has no locks, and not every server has conditional writes. So a writer creates an object of its own below
@@ -128,10 +129,8 @@ func holderExited(name string) bool {
 // renew rewrites the object until ctx ends or the lease has run out. A lease that has run out stays so.
 func (l *lease) renew(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, leaseRenewal) {
 			return
-		case <-time.After(leaseRenewal):
 		}
 		if !l.valid() {
 			return

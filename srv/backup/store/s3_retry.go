@@ -4,12 +4,13 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"missingos/srv/dc/retry"
 )
 
 // The client itself repeats a request for only about 5 s. After that it is repeated for as long as a lease lasts.
@@ -47,14 +48,13 @@ func mayPass(err error) bool {
 
 // persist repeats attempt while it fails with an outage.
 func (b *bucket) persist(ctx context.Context, attempt func() error) error {
-	for since, pause := time.Now(), firstPause; ; pause = min(2*pause, lastPause) {
+	backoff := retry.Backoff{First: firstPause, Max: lastPause, Jitter: retry.Below}
+	for since := time.Now(); ; {
 		err := attempt()
 		if !IsOutage(err) || time.Since(since) >= b.outageTimeout {
 			return err
 		}
-		select {
-		case <-time.After(pause/2 + rand.N(pause/2)):
-		case <-ctx.Done():
+		if !backoff.Wait(ctx) {
 			return context.Cause(ctx)
 		}
 	}

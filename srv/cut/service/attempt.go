@@ -37,7 +37,7 @@ type attempt struct {
 // makeCut makes attempts until one succeeds.
 func (c *Coordinator) makeCut(ctx context.Context, id uint64) (cut *openCut, err error) {
 	began, number := time.Now(), uint32(0)
-	err = retry(ctx, func() (final bool, err error) {
+	err = persist(ctx, func() (final bool, err error) {
 		number++
 		a := &attempt{env: c.env, cut: id, number: number}
 		if cut, err = a.run(ctx, time.Since(began) < silentWait); err != nil {

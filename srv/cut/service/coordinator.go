@@ -12,6 +12,7 @@ import (
 	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/tree"
 )
 
@@ -161,17 +162,13 @@ func (c *Coordinator) upMembers() []tree.Member {
 	return slices.DeleteFunc(holders(c.env), func(n tree.Member) bool { return n.Down })
 }
 
-// retry calls attempt until it succeeds or says that its error is final, for retryTime at most.
-func retry(ctx context.Context, attempt func() (final bool, err error)) error {
+// persist calls attempt until it succeeds or says that its error is final, for retryTime at most.
+func persist(ctx context.Context, attempt func() (final bool, err error)) error {
 	deadline := time.Now().Add(retryTime)
-	for wait := firstRetry; ; wait = min(2*wait, lastRetry) {
+	backoff := retry.Backoff{First: firstRetry, Max: lastRetry, Jitter: retry.Below}
+	for {
 		final, err := attempt()
-		if err == nil || final || time.Now().After(deadline) {
-			return err
-		}
-		select {
-		case <-time.After(wait/2 + rand.N(wait/2)):
-		case <-ctx.Done():
+		if err == nil || final || time.Now().After(deadline) || !backoff.Wait(ctx) {
 			return err
 		}
 	}

@@ -67,7 +67,7 @@ func (c *Coordinator) readPage(ctx context.Context, s *source, req *cutpb.PageRe
 		page := &cutpb.PageRequest{Header: h, Cut: req.Cut, Group: req.Group, Index: s.group.Index, After: req.After}
 		return call(ctx, cutpb.NewMemberClient(cc), page)
 	}
-	return retry(ctx, func() (final bool, err error) {
+	return persist(ctx, func() (final bool, err error) {
 		final = true
 		var causes []string
 		for _, n := range s.order() {
@@ -153,7 +153,7 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		return &cutpb.ReadBlockReply{}, nil
 	}
 	content := make([]byte, req.Block.Size)
-	err = retry(ctx, func() (final bool, err error) {
+	err = persist(ctx, func() (final bool, err error) {
 		if err = c.readCopy(ctx, id, nodes, content); err == nil {
 			return true, nil
 		}

@@ -26,6 +26,7 @@ import (
 	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -419,10 +420,8 @@ type stream struct {
 func (s *stream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	for err == nil && s.c.isDeaf(s.node) {
-		select {
-		case <-s.Context().Done():
+		if !retry.Sleep(s.Context(), time.Millisecond) {
 			return dc.Errorf(dc.Unavailable, "receive", "", "deaf: %w", s.Context().Err())
-		case <-time.After(time.Millisecond):
 		}
 	}
 	return err

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/block"
 )
@@ -77,7 +78,7 @@ func (n *Node) CollectNow(ctx context.Context) (deleted int, err error) {
 // CollectOften deletes blocks that no file references now and then, and often while the node is to be emptied.
 func (n *Node) CollectOften(ctx context.Context) {
 	due := time.Now().Add(collectFirst)
-	for sleep(ctx, emptyEvery) {
+	for retry.Sleep(ctx, emptyEvery) {
 		age := file.OrphanAge
 		switch {
 		case n.Draining():
@@ -108,7 +109,7 @@ func (n *Node) Scrub(ctx context.Context) {
 		case bad > 0:
 			n.Log.Warn("blocks scrubbed", "bad", bad)
 		}
-		sleep(ctx, min(scrubIdle, period))
+		retry.Sleep(ctx, min(scrubIdle, period))
 	}
 }
 
@@ -118,7 +119,7 @@ func (n *Node) StartPlanner(ctx context.Context) {
 	defer cancel()
 	// Until some node has said what it runs, all is allowed and an older one could join.
 	for ctx.Err() == nil && !n.VersionsKnown() {
-		sleep(ctx, versionsEvery)
+		retry.Sleep(ctx, versionsEvery)
 	}
 	err := cmp.Or(ctx.Err(), n.Planner.Check())
 	if err == nil {
@@ -144,15 +145,5 @@ func WatchMembers(meta *client.Meta) func() func(context.Context) ([]data.Member
 			}
 			return members, err
 		}
-	}
-}
-
-// sleep returns false if ctx has ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }

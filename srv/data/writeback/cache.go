@@ -142,13 +142,3 @@ func nudge(kick chan<- struct{}) {
 	default:
 	}
 }
-
-// pause tells whether d has passed before ctx has ended.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -235,7 +236,7 @@ func (c *Cache) commit(ctx context.Context, batch []*entry) (done int, _ error) 
 		c.mu.Lock()
 		revoked := d.revoked || dc.KindOf(err) == dc.Stale
 		c.mu.Unlock()
-		if revoked || refusals > int(dc.OpTimeout/retryAfter) || !pause(ctx, retryAfter) {
+		if revoked || refusals > int(dc.OpTimeout/retryAfter) || !retry.Sleep(ctx, retryAfter) {
 			return 0, err
 		}
 	}

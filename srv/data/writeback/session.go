@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -102,7 +103,7 @@ func (c *Cache) addLocked(d *delegation) {
 		c.active.Store(true)
 		s.start(func(ctx context.Context) { c.finish(ctx, s, c.commitLog(ctx, s)) })
 		s.start(func(ctx context.Context) {
-			for pause(ctx, spaceEvery) {
+			for retry.Sleep(ctx, spaceEvery) {
 				c.checkSpace(ctx)
 			}
 		})
@@ -135,7 +136,7 @@ func (c *Cache) keep(ctx context.Context, s *session, d *delegation) {
 		wait = !ending && c.cfg.Clock() < d.until
 		c.mu.Unlock()
 		if ending || err != nil {
-			pause(ctx, retryAfter)
+			retry.Sleep(ctx, retryAfter)
 		}
 	}
 }

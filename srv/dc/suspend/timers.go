@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"missingos/srv/dc/retry"
 )
 
 // MaxRemote is how many remote timers a task has. One more takes the place of another.
@@ -81,10 +83,7 @@ func (r Remote) keep(ctx context.Context) {
 		if next := time.Now().Add(r.Every); r.Postpone(ctx, next.Sub(covered)) == nil {
 			covered = next
 		}
-		select {
-		case <-time.After(r.Every):
-		case <-ctx.Done():
-		}
+		retry.Sleep(ctx, r.Every)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/debug"
 	"missingos/srv/debug/waits/waitspb"
 	"missingos/srv/tree"
@@ -75,9 +76,7 @@ func (c *Client) Report(ctx context.Context, job uint64) (*Report, error) {
 			return report, nil
 		}
 		if unconfirmed {
-			select {
-			case <-time.After(confirmAfter):
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, confirmAfter) {
 				return nil, ctx.Err()
 			}
 		}

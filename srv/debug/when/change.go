@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
 
@@ -46,7 +47,12 @@ func (l *Leader) Lead(ctx context.Context) {
 	var pollers sync.WaitGroup
 	defer pollers.Wait()
 	defer l.takeNoted()
-	for await(ctx, l.woken) {
+	for {
+		select {
+		case <-l.woken:
+		case <-ctx.Done():
+			return
+		}
 		for id, j := range l.takeNoted() {
 			if old, ok := byJob[id]; ok && old.revision == j.Breakpoints.Revision && !j.Paused {
 				continue
@@ -69,16 +75,16 @@ func (l *Leader) Lead(ctx context.Context) {
 }
 
 func (l *Leader) poll(ctx context.Context, j *work.Job, stored *work.Breakpoint) {
-	for await(ctx, time.After(pollEvery)) {
+	for retry.Sleep(ctx, pollEvery) {
 		version, err := l.check(ctx, l.env.Access().Quiet(), j, stored)
 		grown := dc.KindOf(err) == dc.TooLarge && stored.Version != ""
 		switch {
 		case err != nil && !grown:
-			await(ctx, time.After(retryPause))
+			retry.Sleep(ctx, retryPause)
 		case stored.Version == "":
 			l.rearm(ctx, j)
 		case version == stored.Version:
-		case await(ctx, time.After(pollEvery)): // if a task has made the change, its node's report names it
+		case retry.Sleep(ctx, pollEvery): // if a task has made the change, its node's report names it
 			if l.freeze(ctx, j, stored, "the path has changed") == nil {
 				return
 			}
@@ -105,15 +111,6 @@ func (l *Leader) rearm(ctx context.Context, j *work.Job) {
 		}
 	}
 	_ = l.replace(ctx, j, list) // at worst an old version causes one more hit
-}
-
-// await returns false if ctx has ended.
-func await[T any](ctx context.Context, c <-chan T) bool {
-	select {
-	case <-c:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }
 
 func wake(c chan struct{}) {

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/debug"
@@ -90,17 +91,17 @@ func callLeader(ctx context.Context, c *client.Client, call client.Call) error {
 
 // awaitArmed waits for the tasks that are on nodes now. Later ones get the breakpoints with their first orders.
 func (c *Client) awaitArmed(ctx context.Context, job, revision uint64) error {
-	const firstPause, maxPause = 5 * time.Millisecond, 200 * time.Millisecond
+	poll := retry.Backoff{First: 5 * time.Millisecond, Max: 200 * time.Millisecond}
 	call := armedCall(job, revision)
 	began, awaited := time.Now(), map[uint64]bool{} // by fencing token
-	for pause := firstPause; await(ctx, time.After(pause)); pause = min(2*pause, maxPause) {
+	for first := true; poll.Wait(ctx); first = false {
 		placed, err := c.Debug.Placement(ctx, job)
 		if err != nil {
 			return err
 		}
 		for node, tasks := range placed {
 			placed[node] = slices.DeleteFunc(tasks, func(t *work.Task) bool {
-				awaited[t.Fence] = awaited[t.Fence] || pause == firstPause
+				awaited[t.Fence] = awaited[t.Fence] || first
 				// A task that is slow to start, as with a new image, starts with the orders that have come meanwhile.
 				slow := t.State == work.Task_PLACED && time.Since(began) > tree.NodeTimeout
 				return !awaited[t.Fence] || !t.Staying() || slow

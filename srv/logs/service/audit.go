@@ -10,6 +10,7 @@ import (
 	"unicode"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 	"missingos/srv/segment"
@@ -113,7 +114,7 @@ func auditSource(who dc.Principal) string {
 
 // collectEvents stores the queued events until the service is released, and syncs them whenever the queue is empty.
 func (s *Service) collectEvents() {
-	for left := clockWait; left > 0 && s.store.Unsure() && sleep(s.released, clockPause); {
+	for left := clockWait; left > 0 && s.store.Unsure() && retry.Sleep(s.held, clockPause); {
 		left -= clockPause
 	}
 	write := func(b *store.Batch) {
@@ -125,7 +126,7 @@ func (s *Service) collectEvents() {
 		select {
 		case b := <-s.events:
 			write(b)
-		case <-s.released:
+		case <-s.held.Done():
 			last = true
 		}
 		for range len(s.events) {

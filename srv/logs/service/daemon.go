@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 )
@@ -103,13 +104,13 @@ func levelOf(level slog.Level) logs.Level {
 }
 
 func (s *Service) collectDaemon(d *Daemon) {
-	for left := clockWait; left > 0 && s.store.Unsure() && sleep(s.released, clockPause); {
+	for left := clockWait; left > 0 && s.store.Unsure() && retry.Sleep(s.held, clockPause); {
 		left -= clockPause
 	}
 	for last := false; !last; {
 		select {
 		case <-d.woken:
-		case <-s.released:
+		case <-s.held.Done():
 			last = true
 		}
 		d.mu.Lock()

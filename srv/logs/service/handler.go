@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -54,7 +55,7 @@ func (h handler) Read(ctx context.Context, req *dcpb.LogReadRequest) (*dcpb.LogR
 		scan.After = reply.After
 		select {
 		case <-s.store.Appended(scan.After):
-			sleep(ctx.Done(), waitPause)
+			retry.Sleep(ctx, waitPause)
 		case <-timeout.C:
 			return reply, nil
 		case <-s.stopping:

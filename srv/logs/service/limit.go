@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/rate"
+	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 )
@@ -24,11 +26,11 @@ const (
 	reportPause = time.Second
 )
 
-// A limiter has a token bucket for each sender. It is kept as the time at which the bucket is full again.
+// A limiter has a token bucket for each sender.
 type limiter struct {
-	mu     sync.Mutex
-	fullAt map[string]time.Time
-	pruned time.Time
+	mu      sync.Mutex
+	buckets map[string]rate.Bucket
+	pruned  time.Time
 }
 
 // senderOf names whose rate an origin uses.
@@ -40,28 +42,29 @@ func senderOf(o store.Origin) string {
 }
 
 // take returns 0 and charges the sender, or returns how long it has to wait. A batch may overdraw the bucket.
-func (l *limiter) take(o store.Origin, bytes, rate int64, now time.Time) time.Duration {
-	if rate <= 0 {
+func (l *limiter) take(o store.Origin, bytes, perSecond int64, now time.Time) time.Duration {
+	if perSecond <= 0 {
 		return 0
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.fullAt == nil {
-		l.fullAt = map[string]time.Time{}
+	if l.buckets == nil {
+		l.buckets = map[string]rate.Bucket{}
 	}
 	if now.Sub(l.pruned) > time.Second {
-		maps.DeleteFunc(l.fullAt, func(_ string, at time.Time) bool { return at.Before(now) })
+		maps.DeleteFunc(l.buckets, func(_ string, b rate.Bucket) bool { return b.Debt(now) == 0 })
 		l.pruned = now
 	}
 	sender := senderOf(o)
-	if _, known := l.fullAt[sender]; !known && len(l.fullAt) >= maxSenders && isSyslog(o) {
+	if _, known := l.buckets[sender]; !known && len(l.buckets) >= maxSenders && isSyslog(o) {
 		sender = ""
 	}
-	debt := max(0, l.fullAt[sender].Sub(now))
-	if debt > burstTime {
+	bucket := l.buckets[sender]
+	if debt := bucket.Debt(now); debt > burstTime {
 		return debt - burstTime
 	}
-	l.fullAt[sender] = now.Add(debt + time.Duration(float64(bytes)/float64(rate)*float64(time.Second)))
+	bucket.Charge(now, bytes, perSecond, 0)
+	l.buckets[sender] = bucket
 	return 0
 }
 
@@ -69,7 +72,7 @@ func (l *limiter) take(o store.Origin, bytes, rate int64, now time.Time) time.Du
 func (l *limiter) forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	clear(l.fullAt)
+	clear(l.buckets)
 }
 
 func isSyslog(o store.Origin) bool { return strings.HasPrefix(o.Source, "syslog:") }
@@ -97,7 +100,7 @@ func (s *Service) offer(b *store.Batch) {
 // submit waits until the sender's rate allows a batch, and stores it.
 func (s *Service) submit(ctx context.Context, b *store.Batch) error {
 	for wait := s.charge(b); wait > 0; wait = s.charge(b) {
-		if !sleep(ctx.Done(), min(wait, reportPause)) { // the rate may be raised meanwhile
+		if !retry.Sleep(ctx, min(wait, reportPause)) { // the rate may be raised meanwhile
 			if dc.KindOf(ctx.Err()) == dc.Interrupted {
 				return ctx.Err()
 			}
@@ -169,10 +172,10 @@ func (s *Service) reportLosses() {
 	for {
 		select {
 		case <-s.losses.woken:
-		case <-s.released:
+		case <-s.held.Done():
 			return
 		}
-		sleep(s.released, reportPause)
+		retry.Sleep(s.held, reportPause)
 		s.flushLosses()
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -312,9 +313,9 @@ func (q *Search) poll(ctx context.Context, sp span, f logs.Filter, nodes int, fa
 		}
 		if failed = err != nil; !failed {
 			if sp.after = reply.After; reply.After >= reply.UpTo {
-				sleep(ctx.Done(), waitPause)
+				retry.Sleep(ctx, waitPause)
 			}
-		} else if m, _ := q.s.env.Directory.Member(sp.ID); m.Removed || !sleep(ctx.Done(), retryPause) {
+		} else if m, _ := q.s.env.Directory.Member(sp.ID); m.Removed || !retry.Sleep(ctx, retryPause) {
 			return
 		}
 	}

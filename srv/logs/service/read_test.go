@@ -16,6 +16,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -41,7 +42,7 @@ func (loopback) Status() []tree.ReplicaStatus {
 }
 
 func (l loopback) onNode(ctx context.Context, _ dc.NodeID, call client.Call) error {
-	if l.r.away.Load() || !sleep(ctx.Done(), time.Duration(l.r.delay.Load())) {
+	if l.r.away.Load() || !retry.Sleep(ctx, time.Duration(l.r.delay.Load())) {
 		return dc.Unavailable
 	}
 	return call(ctx, l, &dcpb.Header{Principal: &dcpb.Principal{Node: 1}})

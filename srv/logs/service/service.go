@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -62,8 +63,9 @@ type Service struct {
 	received, dropped atomic.Uint64
 	problem           atomic.Pointer[error] // of the last write to the store
 
-	stopping chan struct{} // closed by Close
-	released chan struct{} // closed by Release
+	stopping chan struct{}   // closed by Close
+	held     context.Context // ends with Release
+	release  context.CancelFunc
 	workers  sync.WaitGroup
 
 	mu         sync.Mutex
@@ -89,10 +91,12 @@ func New(env *tree.Env, cfg Config) (_ *Service, err error) {
 }
 
 func newService(env *tree.Env, kind string, data segment.Files) *Service {
-	return &Service{
+	s := &Service{
 		env: env, uid: uint32(os.Geteuid()), archive: &segment.Archive{Files: data, Kind: kind, Self: env.Node},
-		stopping: make(chan struct{}), released: make(chan struct{}), readers: map[uint32]int{},
+		stopping: make(chan struct{}), readers: map[uint32]int{},
 	}
+	s.held, s.release = context.WithCancel(context.Background())
+	return s
 }
 
 func (s *Service) open(dir string) {
@@ -136,7 +140,7 @@ func (s *Service) Close(context.Context) error {
 // Release stores the daemon's last lines and closes the store.
 func (s *Service) Release() error {
 	for _, s := range []*Service{s.audit, s} {
-		close(s.released)
+		s.release()
 		s.workers.Wait()
 		s.flushLosses()
 		s.store.Close()
@@ -170,7 +174,7 @@ func (s *Service) authorizeAdmin(ctx context.Context) error {
 }
 
 func (s *Service) maintain(ctx context.Context) {
-	for sleep(ctx.Done(), maintainEvery) {
+	for retry.Sleep(ctx, maintainEvery) {
 		s.applyRetention()
 	}
 }
@@ -243,18 +247,6 @@ func (s *Service) admitReader(uid uint32) (done func(), err error) {
 			delete(s.readers, uid)
 		}
 	}), nil
-}
-
-// sleep returns false if it was ended early.
-func sleep(end <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-end:
-		return false
-	}
 }
 
 func wake(c chan<- struct{}) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs/store"
 	"missingos/srv/segment"
@@ -150,11 +151,12 @@ func (s *Service) exchange(ctx context.Context, nodes []tree.Member) bool {
 }
 
 func (s *Service) gossip(ctx context.Context) {
-	for pause := gossipFirst; sleep(ctx.Done(), pause); pause = min(2*pause, gossipEvery) {
+	backoff := retry.Backoff{First: gossipFirst, Max: gossipEvery}
+	for backoff.Wait(ctx) {
 		nodes := slices.DeleteFunc(s.others(), func(m tree.Member) bool { return m.Worker })
 		rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 		if s.exchange(ctx, nodes[:min(len(nodes), gossipPeers)]) {
-			pause = gossipEvery
+			backoff.First = gossipEvery
 		}
 	}
 }

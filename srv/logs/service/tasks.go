@@ -10,6 +10,7 @@ import (
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
 	"missingos/srv/logs/syslog"
@@ -130,7 +131,7 @@ func (c *Collector) Run(ctx context.Context) {
 			c.forgetRemoved()
 		}
 		if !behind {
-			sleep(ctx.Done(), roundPause)
+			retry.Sleep(ctx, roundPause)
 		}
 	}
 }
