@@ -9,9 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,6 +21,7 @@ import (
 	"missingos/srv/cut"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
 	"missingos/srv/s3state"
 )
@@ -75,20 +74,13 @@ func backupCreateCommand() *Command {
 	}
 }
 
-var ratePattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?) ?(?:([kKmMgG])(?:i?B|i)?|B)?(?:/s)?$`)
-
-// parseRate reads bytes per second, as in 500K, 1.5G or 50MiB/s. The units are powers of 1024, and 0 is no limit.
+// parseRate reads --rate, where 0 is no limit.
 func parseRate(word string) (int64, error) {
-	match := ratePattern.FindStringSubmatch(word)
-	if match == nil {
-		return 0, errors.New("write bytes per second with K, M or G, such as 50M")
-	}
-	rate, _ := strconv.ParseFloat(match[1], 64) // infinite if it is out of range
-	rate *= map[string]float64{"": 1, "K": dc.KiB, "M": dc.MiB, "G": dc.GiB}[strings.ToUpper(match[2])]
+	rate, err := units.ParseRate(word)
 	if rate > 0 && rate < dc.KiB {
 		return 0, errors.New("that is less than 1K a second; add a unit, as in 50M")
 	}
-	return int64(min(rate, 1<<50)), nil
+	return int64(min(rate, 1<<50)), err
 }
 
 // A createdBackup is the JSON form of the result.

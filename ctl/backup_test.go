@@ -5,7 +5,7 @@ import "testing"
 func TestRatesAreReadAsPeopleWriteThem(t *testing.T) {
 	for word, want := range map[string]int64{
 		"0": 0, "2048": 2048, "500K": 500 << 10, "500k": 500 << 10, "50M": 50 << 20, "50MB": 50 << 20,
-		"50 MiB/s": 50 << 20, "1.5G": 3 << 29,
+		"50 MiB/s": 50 << 20, "1.5G": 3 << 29, "2048 /s": 2048, "1T": 1 << 40,
 	} {
 		if got, err := parseRate(word); got != want || err != nil {
 			t.Errorf("parseRate(%q) = %d, %v; want %d", word, got, err, want)

@@ -14,6 +14,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
 )
 
@@ -157,16 +159,11 @@ func labelsText(m map[string]string) string {
 }
 
 func bytesText(n uint64) string {
-	const unit = 1024
-	if n < unit {
+	if n < dc.KiB {
 		return fmt.Sprintf("%dB", n)
 	}
-	div, exp := uint64(unit), 0
-	for n/div >= unit && exp < 4 {
-		div *= unit
-		exp++
-	}
-	return fmt.Sprintf("%.1f%ciB", float64(n)/float64(div), "KMGTP"[exp])
+	scaled, unit := units.Scale(float64(n))
+	return fmt.Sprintf("%.1f%s", scaled, unit)
 }
 
 func runWhy(_ context.Context, env *Env, _ any, args []string) error {

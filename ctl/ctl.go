@@ -8,6 +8,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"missingos/srv/dc/units"
 )
 
 // Exit statuses of dcctl. A command may document more from 3 on.
@@ -102,6 +104,7 @@ func Main(ctx context.Context, env *Env, args []string) int {
 	if cmd.Flags != nil {
 		opts = cmd.Flags(fs)
 	}
+	units.ExtendFlags(fs)
 	var command []string
 	if i := slices.Index(rest, "--"); i >= 0 && cmd.keepDashes {
 		rest, command = rest[:i], rest[i:]

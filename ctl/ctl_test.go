@@ -43,6 +43,8 @@ func TestExitStatuses(t *testing.T) {
 		{"unknown verb", []string{"job", "dance"}, ExitUsage, "needs one of"},
 		{"unknown flag", []string{"kv", "scan", "--nosuch", "t"}, ExitUsage, "nosuch"},
 		{"missing argument", []string{"kv", "scan"}, ExitUsage, "needs one table"},
+		{"days in a flag", []string{"--dir", m, "node", "token", "--ttl", "1d12h"}, ExitFailed, "no node runs"},
+		{"no unit in a flag", []string{"node", "token", "--ttl", "7"}, ExitUsage, "such as 90s"},
 		{"no such table", []string{"kv", "ls", "t"}, ExitFailed, "no such file"},
 		{"no node", []string{"--dir", m, "status"}, ExitFailed, "no node runs"},
 	}

@@ -7,6 +7,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
 )
 
@@ -125,11 +126,6 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 
 // sizeText writes bytes for people.
 func sizeText(n float64) string {
-	for _, unit := range []string{"B", "KiB", "MiB", "GiB"} {
-		if n < 1024 {
-			return fmt.Sprintf("%.4g %s", n, unit)
-		}
-		n /= 1024
-	}
-	return fmt.Sprintf("%.4g TiB", n)
+	n, unit := units.Scale(n)
+	return fmt.Sprintf("%.4g %s", n, unit)
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 )
 
 const (
@@ -136,7 +137,7 @@ func (l heldLock) check() (time.Duration, error) {
 	n, _ := unix.Pread(int(l.session.Fd()), text, 0) // the descriptor below tells of a daemon that is gone
 	for line := range strings.Lines(string(text[:max(n, 0)])) {
 		if word, ok := strings.CutPrefix(line, "left "); ok {
-			left, _ = time.ParseDuration(strings.TrimSpace(word))
+			left, _ = units.ParseSignedDuration(strings.TrimSpace(word))
 		}
 	}
 	// Closing any descriptor of a lost lock is ESTALE.

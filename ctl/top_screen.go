@@ -10,6 +10,7 @@ import (
 	"github.com/gdamore/tcell/v2"
 
 	"missingos/srv/dc/retry"
+	"missingos/srv/dc/units"
 	"missingos/srv/proc"
 )
 
@@ -229,10 +230,9 @@ func (t *topScreen) fitProcesses(list []proc.Process) *table {
 }
 
 func ageText(age time.Duration) string {
-	const day = 24 * time.Hour
 	switch {
-	case age >= 2*day:
-		return fmt.Sprintf("%dd", age/day)
+	case age >= 2*units.Day:
+		return fmt.Sprintf("%dd", age/units.Day)
 	case age >= 2*time.Hour:
 		return fmt.Sprintf("%dh", age/time.Hour)
 	case age >= 2*time.Minute:

@@ -9,12 +9,11 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"strconv"
 	"strings"
 
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/backup/store"
-	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/node"
 )
 
@@ -103,6 +102,7 @@ func variableOf(flag string) string {
 
 // parse takes flags over environment.
 func (f *flags) parse(args []string) error {
+	units.ExtendFlags(f.FlagSet)
 	if err := f.FlagSet.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return err
@@ -208,21 +208,21 @@ func parseLabels(labels map[string]string, s string) error {
 	return nil
 }
 
-// parseSize reads a flag's number of bytes: 4096, 64K, 500M, 2G.
+// parseSize reads a flag's positive number of bytes, or of bytes per second. An empty flag is 0.
 func parseSize(flag, s string) (uint64, error) {
 	if s == "" {
 		return 0, nil
 	}
-	unit, digits := uint64(1), strings.TrimSuffix(s, "B")
-	for suffix, u := range map[string]uint64{"K": dc.KiB, "M": dc.MiB, "G": dc.GiB, "T": 1024 * dc.GiB} {
-		if rest, ok := strings.CutSuffix(digits, suffix); ok {
-			unit, digits = u, rest
-			break
-		}
+	parse := units.ParseSize
+	if strings.HasSuffix(flag, "-rate") {
+		parse = units.ParseRate
 	}
-	n, err := strconv.ParseUint(digits, 10, 64)
-	if err != nil || n == 0 || n > (1<<62)/unit {
-		return 0, fmt.Errorf("%s %s: expected a size such as 500M or 2G", flag, s)
+	n, err := parse(s)
+	if err != nil {
+		return 0, fmt.Errorf("%s %s: %w", flag, s, err)
 	}
-	return n * unit, nil
+	if n == 0 || n > 1<<62 {
+		return 0, fmt.Errorf("%s %s: expected a size from 1 to 4096P, such as 500M or 2G", flag, s)
+	}
+	return n, nil
 }

@@ -2,17 +2,21 @@ package main
 
 import (
 	"bytes"
+	"io"
 	"strings"
 	"testing"
 )
 
 func TestParseSize(t *testing.T) {
-	for in, want := range map[string]uint64{"": 0, "4096": 4096, "64K": 64 << 10, "500M": 500 << 20, "2G": 2 << 30, "1T": 1 << 40, "10MB": 10 << 20} {
+	for in, want := range map[string]uint64{
+		"": 0, "4096": 4096, "64K": 64 << 10, "500M": 500 << 20, "2G": 2 << 30, "1T": 1 << 40, "10MB": 10 << 20,
+		"1.5G": 3 << 29, "2GiB": 2 << 30, "100B": 100,
+	} {
 		if got, err := parseSize("--reserve", in); err != nil || got != want {
 			t.Errorf("%q: got %d, %v; want %d", in, got, err, want)
 		}
 	}
-	for _, bad := range []string{"-1", "x", "5Q", "0", "99999999T", "1.5G"} {
+	for _, bad := range []string{"-1", "x", "5Q", "0", "99999999T", "1,5G", "0.5", "1M/s"} {
 		if got, err := parseSize("--reserve", bad); err == nil {
 			t.Errorf("%q: got %d, want an error", bad, got)
 		}
@@ -60,5 +64,17 @@ func TestEnvironmentStandsInForFlags(t *testing.T) {
 	f = newFlags("run", &bytes.Buffer{})
 	if err := f.parse([]string{"--listen", "x:1"}); err != nil || f.listen != "x:1" {
 		t.Errorf("the flag does not win: %q, %v", f.listen, err)
+	}
+}
+
+func TestFlagsTakeDaysAndRates(t *testing.T) {
+	f := newFlags("run", io.Discard)
+	scrub, compare := f.Duration("scrub-every", 0, ""), f.Duration("compare-every", 0, "")
+	t.Setenv("DCD_COMPARE_EVERY", "-1d")
+	if err := f.parse([]string{"--scrub-every", "2w"}); err != nil || scrub.Hours() != 336 || compare.Hours() != -24 {
+		t.Errorf("got %v and %v, %v", scrub, compare, err)
+	}
+	if got, err := parseSize("--repair-rate", "1.5MB/s"); err != nil || got != 3<<19 {
+		t.Errorf("got %d, %v", got, err)
 	}
 }

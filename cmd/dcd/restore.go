@@ -17,6 +17,7 @@ import (
 	"missingos/srv/backup"
 	"missingos/srv/backup/store"
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/node"
 	"missingos/srv/restore"
 )
@@ -198,9 +199,6 @@ func showProgress(w io.Writer, done *atomic.Int64, totalBytes int64) (stop func(
 }
 
 func sizeText(bytes uint64) string {
-	value, units := float64(bytes)/dc.KiB, "KMGTP"
-	for value >= dc.KiB && len(units) > 1 {
-		value, units = value/dc.KiB, units[1:]
-	}
-	return fmt.Sprintf("%.1f %ciB", value, units[0])
+	n, unit := units.Scale(float64(bytes))
+	return fmt.Sprintf("%.1f %s", n, unit)
 }

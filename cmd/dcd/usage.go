@@ -70,6 +70,7 @@ flags of run:
   --delegated            run tasks below the daemon's own cgroup; for dcd.service, which has Delegate=yes
   --verbose              log every request
 
+TIME is written as 90s, 1h30m or 7d, and SIZE as 500M or 1.5G, in powers of 1024.
 Every flag can also be set in the environment: --listen as DCD_LISTEN, and so on.
 
 signals:

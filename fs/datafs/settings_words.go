@@ -7,6 +7,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/units"
 )
 
 func expected(what string) error { return dc.Errorf(dc.Invalid, "", "", "expected %s", what) }
@@ -79,7 +80,7 @@ func showTrash(s file.Settings) []string {
 	case file.None:
 		return []string{"off"}
 	}
-	return []string{synth.DurationText(s.Trash)}
+	return []string{units.FormatDuration(s.Trash)}
 }
 
 func parseQuota(args []string) (s file.Settings, err error) {
@@ -133,5 +134,5 @@ func showSchedule(s file.Settings) []string {
 	if s.SnapshotEvery <= 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s keep %d", synth.DurationText(s.SnapshotEvery), s.SnapshotKeep)}
+	return []string{fmt.Sprintf("%s keep %d", units.FormatDuration(s.SnapshotEvery), s.SnapshotKeep)}
 }

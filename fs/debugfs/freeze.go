@@ -8,6 +8,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/ranges"
+	"missingos/srv/dc/units"
 	"missingos/srv/debug"
 )
 
@@ -24,7 +25,7 @@ func parseFreeze(args []string) (time.Duration, error) {
 	if len(args) == 0 {
 		return debug.DefaultFreeze, nil
 	}
-	duration, err := time.ParseDuration(args[0])
+	duration, err := units.ParseDuration(args[0])
 	if err != nil || len(args) > 1 {
 		return 0, dc.Errorf(dc.Invalid, "", "", "expected one duration, such as 30s or 10m")
 	}

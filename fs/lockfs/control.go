@@ -11,6 +11,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 )
 
 // control is the hidden directory of a directory of the store.
@@ -156,7 +157,7 @@ func ctlFile(s Store, k, path string) synth.File {
 			{Name: "compact", Usage: "REV", Do: func(ctx context.Context, args []string) error { return compact(ctx, s, args) }},
 			{Name: "history-age", Usage: "DURATION|unlimited", Do: func(ctx context.Context, args []string) error { return setAge(ctx, s, args) }},
 			{Name: "history-bytes", Usage: "SIZE|default", Do: func(ctx context.Context, args []string) error {
-				n, err := bound(args, size)
+				n, err := bound(args, units.ParseSize)
 				if err != nil {
 					return err
 				}
@@ -220,7 +221,7 @@ func setDelay(ctx context.Context, s Store, args []string) error {
 	if len(args) != 1 {
 		return dc.Errorf(dc.Invalid, "", "", "expected one duration, such as 1s")
 	}
-	d, err := time.ParseDuration(args[0])
+	d, err := units.ParseDuration(args[0])
 	if err != nil {
 		return dc.Errorf(dc.Invalid, "", "", "%q is not a duration such as 1s or 500ms", args[0])
 	}
@@ -234,7 +235,7 @@ func setAge(ctx context.Context, s Store, args []string) error {
 	}
 	if args[0] != "unlimited" {
 		var err error
-		if age, err = time.ParseDuration(args[0]); err != nil || age < time.Second {
+		if age, err = units.ParseDuration(args[0]); err != nil || age < time.Second {
 			return dc.Errorf(dc.Invalid, "", "", "%q is not a duration of at least a second, such as 24h or 90m",
 				args[0])
 		}
@@ -255,18 +256,4 @@ func bound(args []string, parse func(string) (uint64, error)) (uint64, error) {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%q is neither a positive number nor the word default", args[0])
 	}
 	return n, nil
-}
-
-// size reads bytes with K, M or G behind them, if any.
-func size(s string) (uint64, error) {
-	shift := 0
-	if i := strings.IndexAny(s, "KMG"); i == len(s)-1 && i > 0 {
-		shift = map[byte]int{'K': 10, 'M': 20, 'G': 30}[s[i]]
-		s = s[:i]
-	}
-	n, err := strconv.ParseUint(s, 10, 64)
-	if err == nil && n > (1<<63)>>shift {
-		err = strconv.ErrRange
-	}
-	return n << shift, err
 }

@@ -228,6 +228,8 @@ func TestWatchTellsWhatWasBeforeAndWhatIsGone(t *testing.T) {
 	m.expect(t, `echo 'compact 3' > .dc/ctl; exec 3<>.dc/watch; echo from=2 >&3; cat <&3 2>/dev/null | jq -c '[.op,.revision]'`, `["compacted",3]`)
 	m.expect(t, `echo 'history-revisions 5' > .dc/ctl; echo 'history-bytes 1M' > .dc/ctl; echo 'history-age 2h' > .dc/ctl; grep history .dc/ctl; echo 'history-age soon' > .dc/ctl 2>/dev/null || echo refused`,
 		"history-age 2h0m0s\nhistory-bytes 1048576\nhistory-revisions 5\nrefused")
+	m.expect(t, `echo history-age 7d > .dc/ctl; echo history-bytes 1.5MiB > .dc/ctl; grep "age\|bytes" .dc/ctl`,
+		"history-age 168h0m0s\nhistory-bytes 1572864")
 }
 
 func TestEventsArriveAtOnce(t *testing.T) {

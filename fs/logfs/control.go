@@ -3,10 +3,12 @@ package logfs
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/logs"
 	"missingos/srv/logs/service"
 )
@@ -80,7 +82,7 @@ func ctl(s *service.Service) synth.File {
 		Commands: []synth.Command{
 			setting(service.Retention, "DURATION", parseAge),
 			setting(service.RetentionBytes, "SIZE", sizeFrom(minRetentionBytes)),
-			setting(service.Rate, "SIZE", sizeFrom(minRate)),
+			setting(service.Rate, "SIZE", parseRate),
 			{Name: "seal", Do: func(ctx context.Context, args []string) error {
 				if len(args) > 0 {
 					return dc.Errorf(dc.Invalid, "seal", "", "takes no arguments")
@@ -95,6 +97,13 @@ func ctl(s *service.Service) synth.File {
 func parseAge(word string) (int64, error) {
 	age, err := synth.Duration(word, maxRetention)
 	return int64(age), err
+}
+
+func parseRate(word string) (int64, error) {
+	if _, err := units.ParseRate(word); err != nil && word != "unlimited" {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%w", err)
+	}
+	return sizeFrom(minRate)(strings.TrimSuffix(word, "/s"))
 }
 
 func sizeFrom(least int64) func(string) (int64, error) {

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/units"
 )
 
 // A Store keeps tables or topics. The functions of this package take nil for one without quotas and trash.
@@ -70,7 +71,7 @@ func AppendSettings(text []byte, g client.Safeguards) []byte {
 		text = fmt.Appendln(text, "quota bytes", synth.SizeText(int64(g.QuotaBytes)))
 	}
 	if g.Trash > 0 {
-		text = fmt.Appendln(text, "trash", synth.DurationText(g.Trash))
+		text = fmt.Appendln(text, "trash", units.FormatDuration(g.Trash))
 	}
 	return text
 }

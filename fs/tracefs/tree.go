@@ -8,13 +8,13 @@ import (
 	"io"
 	"strconv"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/units"
 	"missingos/srv/trace"
 )
 
@@ -128,7 +128,7 @@ func ctlFile(s *trace.Service) synth.Node {
 			word("off", func(ctx context.Context) error { return s.SetOn(ctx, false) }),
 			word("end", s.EndChildren),
 			{Name: "slow", Usage: "DURATION", Do: func(ctx context.Context, args []string) error {
-				slow, err := time.ParseDuration(strings.Join(args, " "))
+				slow, err := units.ParseDuration(strings.Join(args, " "))
 				if err != nil || slow <= 0 {
 					return dc.Errorf(dc.Invalid, "", "", "slow needs one positive duration, such as 100ms")
 				}

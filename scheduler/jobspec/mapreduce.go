@@ -3,15 +3,14 @@ package jobspec
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/pathname"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dc/units"
 	"missingos/srv/dc/work"
 )
 
@@ -48,7 +47,10 @@ func (m *MapReduce) Scratch(job uint64) string {
 func (m *MapReduce) keys() []key {
 	return []key{
 		{"input-list", text(&m.InputList, checkDataPath), "mapreduce: a file that names further inputs, one a line"},
-		{"split", scalar(amountForm, &m.SplitBytes, parseSplit, formatSplit), "mapreduce: the input of one mapper"},
+		{
+			"split", scalar(amountForm, &m.SplitBytes, parseSplit, units.FormatSize),
+			"mapreduce: the input of one mapper",
+		},
 		{"end-lines", boolean(&m.EndLines), "mapreduce: add a newline to each input file that does not end with one"},
 		{"map", command(&m.Map), "mapreduce: the command that reads a split"},
 		{"combine", command(&m.Combine), "mapreduce: a command that reads the sorted output of each mapper"},
@@ -62,23 +64,10 @@ func (m *MapReduce) keys() []key {
 func isStageCommand(key string) bool { return key == "map" || key == "combine" || key == "reduce" }
 
 func parseSplit(v string) (int64, error) {
-	if m := sizeForm.FindStringSubmatch(strings.ToUpper(v)); m != nil {
-		n, err := strconv.ParseFloat(m[1], 64)
-		if n = math.Ldexp(n, 10*strings.Index(" KMGTP", m[2])); err == nil && n >= MinSplitBytes && n <= MaxSplitBytes {
-			return int64(n), nil
-		}
+	if n, err := units.ParseFractionalSize(v); err == nil && n >= MinSplitBytes && n <= MaxSplitBytes {
+		return int64(n), nil
 	}
 	return 0, fmt.Errorf("%.60q is not a size from 1K to 1T: 64M, 500K", v)
-}
-
-func formatSplit(n int64) string {
-	unit := ""
-	for _, next := range []string{"K", "M", "G"} {
-		if n%dc.KiB == 0 {
-			n, unit = n/dc.KiB, next
-		}
-	}
-	return fmt.Sprint(n, unit)
 }
 
 func (p *parser) checkMapReduce() error {

@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 )
 
 const wordCount = `name: words   # a comment
@@ -80,7 +81,7 @@ func FuzzSplitSize(f *testing.F) {
 	f.Add("1e4")
 	f.Fuzz(func(t *testing.T, v string) {
 		if n, err := parseSplit(v); err == nil {
-			if again, err := parseSplit(formatSplit(n)); again != n {
+			if again, err := parseSplit(units.FormatSize(n)); again != n {
 				t.Errorf("%d became %d, %v", n, again, err)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 func TestOOMInASpec(t *testing.T) {
@@ -36,6 +37,24 @@ func TestOOMInASpec(t *testing.T) {
 	} {
 		if _, err := Parse([]byte(shebang + "#dc " + directives)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: got %v, want %q", directives, err, says)
+		}
+	}
+}
+
+func TestASizeThatRelease012CannotReadIsNotStoredDuringAnUpgrade(t *testing.T) {
+	shut := dc.Gate(func() error { return dc.Unsupported })
+	for text, gated := range map[string]bool{
+		shebang + "#dc memory=1073741824B":            true,
+		shebang + "#SBATCH --mem-per-cpu=1073741824b": true,
+		shebang + "#dc memory=1GiB time=1d12h":        false,
+		"command: [a]\nmemory: 1073741824 B":          false, // the canonical form has 1G
+	} {
+		sub := read(t, text)
+		if got := sub.Spec.Need[work.Memory]; got != 1024 {
+			t.Errorf("%q asks for %d MiB", text, got)
+		}
+		if err := sub.CheckFormat013(shut); errors.Is(err, dc.Unsupported) != gated || sub.CheckFormat013(nil) != nil {
+			t.Errorf("%q during an upgrade: %v", text, err)
 		}
 	}
 }

@@ -43,7 +43,8 @@ type parser struct {
 	// objection is the first fault that refuses a new spec. Specs that are kept may have it, and must stay readable.
 	objection error
 	// newer is the first setting that release 0.11 cannot read.
-	newer string
+	newer     string
+	unitBLine int // see Submission
 }
 
 // Parse reads a script with directives (it begins with #!) or YAML. The error is a dc.Invalid that names line and
@@ -166,6 +167,9 @@ func (p *parser) set(where at, k *key, item string) error {
 	}
 	if err := k.set(item); err != nil {
 		return refuse(where, "%s: %v", k.name, err)
+	}
+	if k.form == amountForm {
+		p.noteSize(where, item)
 	}
 	p.warnOfGuess(where, k.name, item)
 	return nil

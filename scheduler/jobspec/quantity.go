@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/dc/work"
 )
 
@@ -20,25 +21,14 @@ var (
 	minutesForm = regexp.MustCompile(`^(\d+):(\d+)$`)
 	hoursForm   = regexp.MustCompile(`^(\d+):(\d+):(\d+)$`)
 	daysForm    = regexp.MustCompile(`^(\d+)-(\d+)(?::(\d+))?(?::(\d+))?$`)
-
-	longUnit = regexp.MustCompile(`[0-9.]+[dw]`)
 )
 
-// parseDuration reads Go's durations, also with days (d) and weeks (w), and Slurm's forms that are not a bare number.
+// parseDuration also reads Slurm's forms that are not a bare number. A schedule may have a negative interval.
 func parseDuration(v string) (time.Duration, error) {
 	v = minutesForm.ReplaceAllString(v, "${1}m${2}s")
 	v = hoursForm.ReplaceAllString(v, "${1}h${2}m${3}s")
 	v = daysForm.ReplaceAllString(v, "${1}d${2}h0${3}m0${4}s")
-	return time.ParseDuration(longUnit.ReplaceAllStringFunc(v, func(part string) string {
-		n, err := strconv.ParseFloat(part[:len(part)-1], 64)
-		if err != nil {
-			return part
-		}
-		if strings.HasSuffix(part, "w") {
-			n *= 7
-		}
-		return strconv.FormatFloat(24*n, 'f', 12, 64) + "h"
-	}))
+	return units.ParseSignedDuration(v)
 }
 
 func durationFrom(least time.Duration, v string) (time.Duration, error) {
@@ -88,8 +78,6 @@ func isBareMegabytes(v string) bool {
 	return err == nil && n > 0 && n < dc.MiB
 }
 
-var sizeForm = regexp.MustCompile(`^\+?([0-9.]+(?:E[+-]?\d+)?)(?: ?([KMGTP])(?:I|B|IB)?)?$`)
-
 // ParseAmount reads cores (0.5, 500m), a size in bytes or with K, M, G, T or P (powers of 1024), or a number, into the
 // unit of r.
 func ParseAmount(r work.Resource, v string) (int64, error) {
@@ -106,11 +94,9 @@ func ParseAmount(r work.Resource, v string) (int64, error) {
 		}
 		return 0, fmt.Errorf("%q is not a number of cores: 0.5, 2, 500m", v)
 	case work.Memory, work.Disk:
-		if m := sizeForm.FindStringSubmatch(strings.ToUpper(v)); m != nil {
-			n, err := strconv.ParseFloat(m[1], 64)
-			if n = math.Ldexp(n, 10*strings.Index(" KMGTP", m[2])-20); err == nil && (n == 0 || n >= 1) && n <= most {
-				return int64(math.Ceil(n)), nil
-			}
+		n, err := units.ParseFractionalSize(v)
+		if n /= dc.MiB; err == nil && (n == 0 || n >= 1) && n <= most {
+			return int64(math.Ceil(n)), nil
 		}
 		return 0, fmt.Errorf("%q is not a size from 1M to 1024T: 64M, 1.5G, 512Mi", v)
 	}

@@ -271,6 +271,7 @@ func (p *parser) memory() error {
 		if !given {
 			continue
 		}
+		p.noteSize(o.at, o.value)
 		mib, err := ParseAmount(work.Memory, inMegabytes(o.value))
 		switch {
 		case err != nil:

@@ -32,6 +32,9 @@ type Submission struct {
 
 	// EndLinesLine is likewise the line of end-lines.
 	EndLinesLine int
+
+	// UnitBLine is likewise the line of a size with the unit B.
+	UnitBLine int
 }
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
@@ -70,6 +73,9 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if _, said := kept.seen["end-lines"]; said {
 		sub.EndLinesLine = p.seen["end-lines"].line
 	}
+	if kept.unitBLine != 0 {
+		sub.UnitBLine = p.unitBLine
+	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
@@ -82,8 +88,19 @@ func (s *Submission) CheckFormat013(format013 dc.Gate) error {
 		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: oom: %w", s.OOMLine, shut)
 	} else if shut != nil && s.EndLinesLine != 0 {
 		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: end-lines: %w", s.EndLinesLine, shut)
+	} else if shut != nil && s.UnitBLine != 0 {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: the unit B: %w", s.UnitBLine, shut)
 	}
 	return nil
+}
+
+var unitB = regexp.MustCompile(`(?i)[0-9.] ?B$`)
+
+// noteSize remembers a size that release 0.12 does not read.
+func (p *parser) noteSize(where at, v string) {
+	if unitB.MatchString(v) {
+		p.unitBLine = where.line
+	}
 }
 
 // Accept is [Read] for a caller that needs the spec and its text only.

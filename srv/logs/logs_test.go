@@ -83,3 +83,16 @@ func FuzzParseQuery(f *testing.F) {
 		}
 	})
 }
+
+func TestSpellingsOfAnAge(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	for word, want := range map[string]time.Duration{
+		"10m": 10 * time.Minute, "7d": 168 * time.Hour, "1d12h": 36 * time.Hour, "2w": 336 * time.Hour,
+		"10": 0, "-1d": 0,
+	} {
+		q, err := ParseQuery([]byte("since="+word), now)
+		if (err != nil) != (want == 0) || err == nil && now.Sub(q.Since) != want {
+			t.Errorf("%q: got %v, %v, want %v ago", word, q.Since, err, want)
+		}
+	}
+}

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/strict"
+	"missingos/srv/dc/units"
 	"missingos/srv/pattern"
 )
 
@@ -111,13 +112,8 @@ func parseTime(value string, now time.Time, to *time.Time) error {
 			return nil
 		}
 	}
-	ago, err := time.ParseDuration(value)
-	if days, ok := strings.CutSuffix(value, "d"); ok {
-		var n uint64
-		n, err = strconv.ParseUint(days, 10, 16)
-		ago = time.Duration(n) * 24 * time.Hour
-	}
-	if err != nil || ago < 0 {
+	ago, err := units.ParseDuration(value)
+	if err != nil {
 		return errors.New("expected a duration such as 10m or 7d, or a time such as 2006-01-02T15:04:05Z")
 	}
 	*to = now.Add(-ago)

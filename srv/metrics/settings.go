@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 )
 
 // The default settings.
@@ -83,11 +84,14 @@ func (s Settings) Validate() error {
 	return errors.Join(problems...)
 }
 
-// ParseDuration reads a positive duration in Prometheus' notation, such as 90s, 1h30m or 7d.
+// ParseDuration reads a positive duration such as 90s, 1.5h or 7d. It also takes Prometheus' years.
 func ParseDuration(text string) (time.Duration, error) {
-	d, err := model.ParseDuration(text)
+	d, err := units.ParseDuration(text)
+	if withYears, notPrometheus := model.ParseDuration(text); notPrometheus == nil {
+		d, err = time.Duration(withYears), nil
+	}
 	if err != nil || d <= 0 {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration such as 90s, 12h or 7d", text)
 	}
-	return time.Duration(d), nil
+	return d, nil
 }

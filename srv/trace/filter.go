@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/strict"
+	"missingos/srv/dc/units"
 )
 
 // MaxFilterBytes bounds the text of a filter.
@@ -80,7 +81,7 @@ func (f *Filter) options(mount string) []strict.Option {
 			return nil
 		}),
 		strict.Value("slower", "DURATION", func(s string) (err error) {
-			if f.Slower, err = time.ParseDuration(s); err != nil || f.Slower < 0 {
+			if f.Slower, err = units.ParseDuration(s); err != nil {
 				return errors.New("expected a duration such as 10ms")
 			}
 			return nil

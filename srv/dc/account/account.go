@@ -2,13 +2,13 @@ package account
 
 import (
 	"encoding/json"
-	"strconv"
 	"strings"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/strict"
+	"missingos/srv/dc/units"
 )
 
 // DefaultLogin is how long a login lasts unless it says otherwise.
@@ -92,16 +92,10 @@ func ParseGrant(word string, trees []string) (dc.Grant, error) {
 
 // ParseLife reads how long a login is to last: 90m, 8h or 7d.
 func ParseLife(word string) (time.Duration, error) {
-	const day = 24 * time.Hour
-	life, err := time.ParseDuration(word)
-	if digits, ok := strings.CutSuffix(word, "d"); ok {
-		var days uint64
-		days, err = strconv.ParseUint(digits, 10, 16)
-		life = time.Duration(days) * day
-	}
+	life, err := units.ParseDuration(word)
 	if err != nil || life < time.Second || life > dc.MaxLogin {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%.40q is not a duration from 1s to %dd (MaxLogin), such as 8h",
-			word, dc.MaxLogin/day)
+			word, dc.MaxLogin/units.Day)
 	}
 	return life.Truncate(time.Millisecond), nil
 }

@@ -67,3 +67,14 @@ func FuzzParsers(f *testing.F) {
 		}
 	})
 }
+
+func TestSpellingsOfALife(t *testing.T) {
+	for word, want := range map[string]time.Duration{
+		"90m": 90 * time.Minute, "7d": 168 * time.Hour, "1w": 168 * time.Hour, "1d12h": 36 * time.Hour,
+		"8": 0, "-1d": 0, "10ms": 0, "65535d": 0,
+	} {
+		if got, err := ParseLife(word); got != want || (err != nil) != (want == 0) {
+			t.Errorf("%q: got %v, %v, want %v", word, got, err, want)
+		}
+	}
+}

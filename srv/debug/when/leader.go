@@ -106,6 +106,9 @@ func (l *Leader) extended(ctx context.Context, j *work.Job, writer dc.Principal,
 		if err := checkLimits(lines); err != nil {
 			return nil, err
 		}
+		if err := checkFormat013(line, l.env.Format013); err != nil {
+			return nil, err
+		}
 		stored := &work.Breakpoint{Line: line, Writer: encoded}
 		if len(r.Mount) <= maxMountBytes {
 			stored.Mount = r.Mount

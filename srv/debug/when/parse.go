@@ -95,6 +95,17 @@ func parse(line, mount string) (b breakpoint, err error) {
 	return b, err
 }
 
+var slowerInDays = regexp.MustCompile(`slower=\S*[0-9.][dw]`)
+
+// checkFormat013 refuses a line that a node of release 0.12 would not read, and so would never arm.
+func checkFormat013(line string, format013 dc.Gate) error {
+	shut := format013.Check()
+	if shut != nil && strings.HasPrefix(line, string(kindTrace)) && slowerInDays.MatchString(line) {
+		return dc.Errorf(dc.Unsupported, "", "", "%.80q: days and weeks in slower: %w", line, shut)
+	}
+	return nil
+}
+
 func parsePath(text, mount string) (string, error) {
 	path := strings.TrimSuffix(strings.TrimPrefix(trace.TreePath(text, mount), span.Root+"/"), "/")
 	switch names := strings.Split(path, "/"); {

@@ -31,6 +31,20 @@ func TestTraceHoldsOnlyOnItsNodes(t *testing.T) {
 	}
 }
 
+func TestDaysAreNotStoredDuringAnUpgrade(t *testing.T) {
+	shut := dc.Gate(func() error { return dc.Unsupported })
+	for line, gated := range map[string]bool{
+		"trace slower=1d": true, "trace errors slower=0.5w1h": true, "trace slower=24h": false, "log slower=1d": false,
+	} {
+		if _, err := parse(line, ""); err != nil || checkFormat013(line, nil) != nil {
+			t.Errorf("%q is refused after the upgrade: %v", line, err)
+		}
+		if err := checkFormat013(line, shut); (err != nil) != gated {
+			t.Errorf("%q during an upgrade: %v", line, err)
+		}
+	}
+}
+
 func FuzzBreakpoints(f *testing.F) {
 	for _, seed := range []string{"\ufeffexit\r\nlog a|b", "trace op=write path=kv\n#\n", "change kv/t", "log (\xff"} {
 		f.Add([]byte(seed))

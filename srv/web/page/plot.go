@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/units"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
 )
@@ -41,7 +42,7 @@ type plot struct {
 
 // plot evaluates expr from the duration since ago until now.
 func (p *page) plot(ctx context.Context, q url.Values) (plot, error) {
-	since, err := time.ParseDuration(q.Get("since"))
+	since, err := units.ParseDuration(q.Get("since"))
 	if err != nil || since < time.Minute || since > maxRange {
 		return plot{}, dc.Errorf(dc.Invalid, "", "", "since=%.40q: expected a duration from 1m to %dh",
 			q.Get("since"), maxRange/time.Hour)
