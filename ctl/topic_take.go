@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -189,7 +190,10 @@ func (c *consumer) work(ctx context.Context, env *Env, d delivery, command []str
 	}
 	fmt.Fprintf(env.Stderr, "dcctl: %s: %s; message %d of partition %d is given back (delivery %d)\n",
 		command[0], cmd.ProcessState, d.Offset, d.Partition, d.Deliveries)
-	rest := min(firstRetry<<min(d.Deliveries-1, 20), d.visibility())
+	backoff, rest := retry.Backoff{First: firstRetry, Max: d.visibility()}, time.Duration(0)
+	for range min(d.Deliveries, 21) {
+		rest = backoff.Next()
+	}
 	return warnIfLost(env, d, c.settle("nack %s", rest))
 }
 

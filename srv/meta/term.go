@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage/command"
@@ -119,11 +120,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 			s.cfg.Log.Warn("cannot advance the rotation of the authority", "err", err)
 		}
 		// A new leader is woken by the first heartbeat of every node. The rest keeps that from being a pass for each.
-		rest := time.NewTimer(t.restAfterPass())
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, t.restAfterPass()) {
 			return
-		case <-rest.C:
 		}
 		select {
 		case <-ctx.Done():
