@@ -50,6 +50,13 @@ func forCaller(ctx context.Context, s Store, t client.Descriptor) (client.Descri
 	return current(ctx, s, t)
 }
 
+// byPath returns the ctx and the table for a change of an entry of d. The check of a change in the table's top
+// directory needs the table's present mode.
+func (d *dir) byPath(ctx context.Context) (context.Context, client.Descriptor, error) {
+	t, err := forCaller(ctx, d.store, d.table)
+	return synth.ByPath(ctx), t, err
+}
+
 // ownerOnly lets a table's owner and root through.
 func ownerOnly(ctx context.Context, s Store, op string, t client.Descriptor) error {
 	t, err := forCaller(ctx, s, t)
@@ -98,7 +105,7 @@ func (d *dir) setDirAttr(ctx context.Context, mode, uid, gid *uint32, mtime *tim
 	if r.Created == 0 {
 		mode, uid, gid = cmp.Or(mode, &r.Mode), cmp.Or(uid, &r.UID), cmp.Or(gid, &r.GID)
 	}
-	return d.store.SetAttr(ctx, t, d.path, mode, uid, gid, mtime)
+	return d.store.SetAttr(synth.ByPath(ctx), t, d.path, mode, uid, gid, mtime)
 }
 
 // changes is Store.Changes under the table's present mode. The call may wait for longer than a chmod takes, so what it

@@ -41,6 +41,11 @@ const denied = "Permission denied"
 // tableForUsers mounts a table that ann owns and everybody may write. While shut is set, a node runs 0.11.
 func tableForUsers(t *testing.T) (dir string, shut *atomic.Bool) {
 	t.Helper()
+	return tableForUsersOn(t, func(s *store) kvfs.Store { return s })
+}
+
+func tableForUsersOn(t *testing.T, wrap func(*store) kvfs.Store) (dir string, shut *atomic.Bool) {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can act as other users")
 	}
@@ -52,7 +57,7 @@ func tableForUsers(t *testing.T) (dir string, shut *atomic.Bool) {
 		return nil
 	}
 	lead := &leading{}
-	kind := kv.New(kv.Config{Replicas: lead, Format012: gate}).Kind()
+	kind := kv.New(kv.Config{Replicas: lead, Format012: gate, Format013: gate}).Kind()
 	s := &store{local: rpc.NewLocal(), lastID: 1, tables: map[string]client.Descriptor{
 		"t": {Kind: "table", Name: "t", ID: 1, Group: group, UID: 1001, GID: 2001, Mode: 0o777},
 	}}
@@ -65,7 +70,7 @@ func tableForUsers(t *testing.T) (dir string, shut *atomic.Bool) {
 	if err := os.Chmod(filepath.Dir(tmp), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	rooms := map[string]synth.Dir{"kv": kvfs.New(s)}
+	rooms := map[string]synth.Dir{"kv": kvfs.New(wrap(s))}
 	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(tmp, "dc"), Node: 1, Rooms: rooms})
 	if err != nil {
 		t.Skipf("cannot mount here: %v", err)
@@ -238,4 +243,124 @@ func TestADescriptorDoesNotReachAPrivateRowThatTookItsName(t *testing.T) {
 			sed -u '/^end/Q; /^$/d' <&${COPROC[0]}; echo >&${COPROC[1]}; wait
 			cat row; echo
 		done`, denied+"\n"+denied+"\nvalue\nvalue\nvalue+")
+}
+
+// A lateChmod is a store in which root closes a path just after the kernel has allowed a change.
+type lateChmod struct {
+	*store
+	closed *atomic.Pointer[string]
+}
+
+func (s lateChmod) after(ctx context.Context, t client.Descriptor) context.Context {
+	if path := s.closed.Swap(nil); path != nil {
+		root := dc.WithPrincipal(ctx, dc.System(1))
+		_ = s.store.SetAttr(root, t, *path, new(uint32(0o755)), new(uint32(0)), nil, nil)
+	}
+	return ctx
+}
+
+func (s lateChmod) Put(ctx context.Context, t client.Descriptor, key string, p client.KVPut) (client.KVRow, error) {
+	return s.store.Put(s.after(ctx, t), t, key, p)
+}
+
+func (s lateChmod) Remove(ctx context.Context, t client.Descriptor, key string, dir bool) error {
+	return s.store.Remove(s.after(ctx, t), t, key, dir)
+}
+
+func (s lateChmod) Mkdir(ctx context.Context, t client.Descriptor, key string, mode uint32) (client.KVRow, error) {
+	return s.store.Mkdir(s.after(ctx, t), t, key, mode)
+}
+
+func (s lateChmod) Rename(ctx context.Context, t client.Descriptor, from, to string, noReplace bool) error {
+	return s.store.Rename(s.after(ctx, t), t, from, to, noReplace)
+}
+
+func (s lateChmod) SetAttr(
+	ctx context.Context, t client.Descriptor, key string, mode, uid, gid *uint32, mtime *time.Time,
+) error {
+	return s.store.SetAttr(s.after(ctx, t), t, key, mode, uid, gid, mtime)
+}
+
+func TestAChmodStopsAChangeThatTheKernelHasAllowed(t *testing.T) {
+	for _, c := range []struct{ call, closed, want string }{
+		{"unlink d/f", "d", denied},
+		{"rmdir d/sub", "d", denied},
+		{"mkdir d/new", "d", denied},
+		{": > d/new", "d", denied},
+		{"mv d/f e/f", "d", denied},
+		{"mv d/f e/f", "e", denied},
+		{"mv d/sub e/sub", "d/sub", denied},
+		{`perl -e "truncate(q(d/f), 0) or die qq(truncate: \$!\n)"`, "d/f", denied},
+		{`perl -e "utime(undef, undef, q(d/f)) or die qq(utime: \$!\n)"`, "d/f", denied},
+		{"chmod 600 d/own", "d/own", "Operation not permitted"},
+	} {
+		closed := &atomic.Pointer[string]{}
+		dir, _ := tableForUsersOn(t, func(s *store) kvfs.Store { return lateChmod{s, closed} })
+		expect(t, dir, users+`mkdir -m 777 d e d/sub; printf 1 | tee d/f > d/own; chmod 666 d/f; chown 1003 d/own`, "")
+		closed.Store(&c.closed)
+		expect(t, dir, users+`eve '`+c.call+`' 2>&1 | sed 's/.*: //'; find d e | sort | xargs; cat d/f`,
+			c.want+"\nd d/f d/own d/sub e\n1")
+	}
+}
+
+// The state machine sees neither descriptors, working directories nor capabilities.
+func TestTheCheckOfAChangeRefusesNothingThatTheKernelAllows(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		ann 'mkdir -m 770 team; mkdir -m 777 -p outer/inner; mkdir -m 1777 tmp; mkdir -m 555 fixed; touch tmp/{ann,own}'
+		chown 1003 tmp/own; touch fixed/{a,b}; chown 1001:2001 fixed/b
+		ben 'cd team; mkdir d; echo 1 > f; mv f d/g; truncate -s 1 d/g; chgrp 2001 d/g; touch d; rm -r d' && echo groups
+		eve rm tmp/own && ann 'touch tmp/other; chmod 644 tmp/other' && chown 1003 tmp/other && ann rm -f tmp/other &&
+			echo sticky
+		(cd outer/inner; chmod 700 ..; eve 'echo 1 > f; chmod 600 f; mv f g; rm g; mkdir d; rmdir d') && echo cwd
+		capable() { setpriv --reuid 1003 --regid 2003 --clear-groups --inh-caps +$1 --ambient-caps +$1 "${@:2}"; }
+		capable dac_override rm -f fixed/a && capable fowner chmod 600 tmp/ann && capable chown chown 1002 tmp/ann &&
+			echo capabilities
+		ann 'unshare -r true' 2>/dev/null && ann unshare -r rm fixed/b || rm fixed/b
+		ann '(umask 277; echo once > ro); cat ro'
+		touch f; chmod 4666 f; exec 3<>f; chmod 4600 f
+		eve 'perl -e "truncate(STDOUT, 4) or die; syswrite(STDOUT, q(kept)) or die" >&3'; cat f`,
+		"groups\nsticky\ncwd\ncapabilities\nonce\nkept")
+}
+
+func TestTransactionsAndLoadsObeyTheUmask(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		for mask in 077 027 000; do
+			export R='{"do":[{"put":"t'$mask'","value":"x"}]}'; eve "umask $mask; ask txn" > /dev/null
+			(umask $mask; printf "l$mask\tx\n" > .dc/load)
+			stat -c %a t$mask l$mask
+		done | xargs`, "600 600 640 640 644 644")
+}
+
+func TestThePastOfARowObeysItsModeUnderAnotherName(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		echo history 1h > .dc/ctl; first=$(($(revision) + 1))
+		mkdir -m 700 private; mkdir moved remade open
+		for f in renamed twice hidden removed replaced public new {moved,remade,open}/f; do printf $f > $f; done
+		r=$(revision)
+		mv renamed b; chmod 600 b
+		mv twice c; printf 2 > c; mv c d; chmod 600 d; rm d
+		mv hidden private/
+		for i in {1..40}; do printf $i > removed; done; chmod 600 removed; rm removed; touch removed; rm removed
+		touch removed
+		chmod 600 replaced; mv new replaced
+		mv moved e; chmod 700 e
+		rm remade/f; chmod 700 remade; rmdir remade; mkdir remade
+		mv public g; mv g public; mv public h; mv open still; touch end
+		for f in renamed twice hidden removed replaced {moved,remade}/f public new open/f; do
+			eve cat .dc/at/$r/$f 2>&1 | sed 's/.*: //'; echo
+		done | grep . | uniq -c
+		R="at=$r format=tsv skip-denied" eve ask scan | cut -f2 | xargs
+		eve "exec 3<>.dc/watch; echo from=$first >&3; sed -u /end/Q <&3 | plain" | sed -n 's/.*value://p' | xargs`,
+		"7 "+denied+"\n      1 public\n      1 new\n      1 open/f\n"+
+			"new open/f public\npublic new open/f new public public public open/f")
+}
+
+func TestOldVersionsObeyTheLastModeOfAReplacedRow(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		echo versions 8 > .dc/ctl; echo secret > row; r=$(revision); echo newer > row; chmod 600 row
+		echo public > other; mv other row; cat .dc/at/$r/row; eve cat .dc/at/$r/row 2>&1 | plain`, "secret\n"+denied)
 }

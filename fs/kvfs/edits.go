@@ -55,10 +55,14 @@ func (v *value) putEdited(ctx context.Context, p client.KVPut) (client.KVRow, er
 
 // rename is rename(2) within a table.
 func (d *dir) rename(ctx context.Context, from, to string, noReplace bool) error {
-	err := d.store.Rename(ctx, d.table, from, to, noReplace)
+	checked, t, err := d.byPath(ctx)
+	if err != nil {
+		return err
+	}
+	err = d.store.Rename(checked, t, from, to, noReplace)
 	if dc.KindOf(err) == dc.Exists {
 		d.open.backups.without(ctx, d.store, d.table, to, func() error {
-			err = d.store.Rename(ctx, d.table, from, to, noReplace)
+			err = d.store.Rename(checked, t, from, to, noReplace)
 			return err
 		})
 	}

@@ -52,7 +52,11 @@ func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (s
 	h.Handle, err = d.open.values.Create(ctx, f.Key(), h.value, flags,
 		func(ctx context.Context) (valuefile.Version, bool, error) {
 			touch := client.KVPut{How: client.KVTouch, Exclusive: flags&unix.O_EXCL != 0, Mode: mode}
-			r, err := d.store.Put(ctx, d.table, path, touch)
+			checked, t, err := d.byPath(ctx)
+			if err != nil {
+				return valuefile.Version{}, false, err
+			}
+			r, err := d.store.Put(checked, t, path, touch)
 			if err == nil {
 				err = synth.CheckCreated(ctx, h.name, r.Perm(), flags)
 			}

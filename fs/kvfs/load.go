@@ -28,8 +28,7 @@ func (l *load) Key() string { return l.key }
 func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, mayWrite), nil }
 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	p, _ := dc.PrincipalOf(synth.WithGroups(ctx))
-	return &loader{load: l, principal: p, rejected: map[int]string{}}, nil
+	return &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}, nil
 }
 
 // A loader is one open load.

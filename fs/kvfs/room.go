@@ -289,7 +289,11 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {
 	path := join(d.path, segmentOf(name))
-	r, err := d.store.Mkdir(ctx, d.table, path, mode)
+	ctx, t, err := d.byPath(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r, err := d.store.Mkdir(ctx, t, path, mode)
 	if err != nil {
 		return nil, err
 	}
@@ -301,7 +305,15 @@ func (d *dir) Unlink(ctx context.Context, name string) error {
 	if original, ok := d.open.backups.onlyCopy(ctx, rowID{d.table.ID, path}); ok {
 		return d.store.Rename(ctx, d.table, path, original, true)
 	}
-	return d.store.Remove(d.open.removers.with(ctx, d.table.ID), d.table, path, false)
+	return d.remove(ctx, path, false)
+}
+
+func (d *dir) remove(ctx context.Context, path string, isDir bool) error {
+	ctx, t, err := d.byPath(ctx)
+	if err != nil {
+		return err
+	}
+	return d.store.Remove(d.open.removers.with(ctx, t.ID), t, path, isDir)
 }
 
 func (d *dir) Rmdir(ctx context.Context, name string) error {
@@ -309,7 +321,7 @@ func (d *dir) Rmdir(ctx context.Context, name string) error {
 		return dc.Errorf(dc.Denied, "kv.remove", name,
 			"the control directory cannot be removed; it belongs to the table")
 	}
-	return d.store.Remove(d.open.removers.with(ctx, d.table.ID), d.table, join(d.path, segmentOf(name)), true)
+	return d.remove(ctx, join(d.path, segmentOf(name)), true)
 }
 
 func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newName string, flags uint32) error {

@@ -87,12 +87,13 @@ func (f *row) Stat(ctx context.Context) (synth.Attr, error) {
 
 // Truncate is truncate(2); descriptors do their own.
 func (f *row) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
-	_, err := f.store.Put(ctx, f.table, f.path, client.KVPut{How: client.KVResize, Offset: size, MustExist: true})
+	resize := client.KVPut{How: client.KVResize, Offset: size, MustExist: true}
+	_, err := f.store.Put(synth.ByPath(ctx), f.table, f.path, resize)
 	return err
 }
 
 func (f *row) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error {
-	return f.store.SetAttr(ctx, f.table, f.path, mode, uid, gid, mtime)
+	return f.store.SetAttr(synth.ByPath(ctx), f.table, f.path, mode, uid, gid, mtime)
 }
 
 func (f *row) Getxattr(ctx context.Context, name string) ([]byte, error) {
@@ -125,14 +126,14 @@ func (f *row) Setxattr(ctx context.Context, name string, value []byte, _ uint32)
 		if err != nil {
 			return dc.Wrap(err, "kv.ttl", f.table.Name+"/"+f.path)
 		}
-		return f.store.SetTTL(ctx, f.table, f.path, ttl)
+		return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, ttl)
 	}
 	return noXattr(f.table.Name+"/"+f.path, name)
 }
 
 func (f *row) Removexattr(ctx context.Context, name string) error {
 	if name == xattrTTL {
-		return f.store.SetTTL(ctx, f.table, f.path, 0)
+		return f.store.SetTTL(synth.ByPath(ctx), f.table, f.path, 0)
 	}
 	return noXattr(f.table.Name+"/"+f.path, name)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,10 +41,15 @@ umask 022
 // mountForUsers mounts a store where every user can reach it.
 func mountForUsers(t *testing.T, gate dc.Gate) *member {
 	t.Helper()
+	return mountForUsersOn(t, gate, func(l *client.Lock) lockfs.Store { return l })
+}
+
+func mountForUsersOn(t *testing.T, gate dc.Gate, wrap func(*client.Lock) lockfs.Store) *member {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can act as other users")
 	}
-	kind := lock.New(lock.Config{Format012: gate}).Kind()
+	kind := lock.New(lock.Config{Format012: gate, Format013: gate}).Kind()
 	m := &member{wire: &wire{Local: rpc.NewLocal()}}
 	kind.Register(m.wire.Local)
 	t.Cleanup(replica.NewMemory(group, kind).Close)
@@ -52,7 +58,7 @@ func mountForUsers(t *testing.T, gate dc.Gate) *member {
 	if err := os.Chmod(filepath.Dir(tmp), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	rooms := map[string]synth.Dir{"lock": lockfs.New(m.lock)}
+	rooms := map[string]synth.Dir{"lock": lockfs.New(wrap(m.lock))}
 	mounted, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(tmp, "dc"), Node: 1, Rooms: rooms})
 	if err != nil {
 		t.Skipf("cannot mount here: %v", err)
@@ -207,4 +213,115 @@ func TestSettingsAreCheckedByTheService(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A lateChmod is a store in which root closes a path just after the kernel has allowed a change.
+type lateChmod struct {
+	*client.Lock
+	closed *atomic.Pointer[string]
+}
+
+func (s lateChmod) after(ctx context.Context) context.Context {
+	if path := s.closed.Swap(nil); path != nil {
+		_ = s.Lock.SetAttr(dc.WithPrincipal(ctx, dc.System(1)), *path, new(uint32(0o755)), new(uint32(0)), nil, nil)
+	}
+	return ctx
+}
+
+func (s lateChmod) Create(ctx context.Context, path string, exclusive bool, mode uint32) (client.LockFile, error) {
+	return s.Lock.Create(s.after(ctx), path, exclusive, mode)
+}
+
+func (s lateChmod) Put(ctx context.Context, path string, p client.LockPut) (client.LockFile, error) {
+	return s.Lock.Put(s.after(ctx), path, p)
+}
+
+func (s lateChmod) Remove(ctx context.Context, path string, dir bool) error {
+	return s.Lock.Remove(s.after(ctx), path, dir)
+}
+
+func (s lateChmod) Mkdir(ctx context.Context, path string, mode uint32) (client.LockFile, error) {
+	return s.Lock.Mkdir(s.after(ctx), path, mode)
+}
+
+func (s lateChmod) Rename(ctx context.Context, from, to string, noReplace bool) error {
+	return s.Lock.Rename(s.after(ctx), from, to, noReplace)
+}
+
+func (s lateChmod) SetAttr(ctx context.Context, path string, mode, uid, gid *uint32, mtime *time.Time) error {
+	return s.Lock.SetAttr(s.after(ctx), path, mode, uid, gid, mtime)
+}
+
+func TestAChmodStopsAChangeThatTheKernelHasAllowed(t *testing.T) {
+	for _, c := range []struct{ call, closed, want string }{
+		{"unlink d/f", "d", denied},
+		{"rmdir d/sub", "d", denied},
+		{"mkdir d/new", "d", denied},
+		{": > d/new", "d", denied},
+		{"mv d/f e/f", "d", denied},
+		{"mv d/f e/f", "e", denied},
+		{"mv d/sub e/sub", "d/sub", denied},
+		{`perl -e "truncate(q(d/f), 0) or die qq(truncate: \$!\n)"`, "d/f", denied},
+		{`perl -e "utime(undef, undef, q(d/f)) or die qq(utime: \$!\n)"`, "d/f", denied},
+		{"chmod 600 d/own", "d/own", "Operation not permitted"},
+	} {
+		closed := &atomic.Pointer[string]{}
+		m := mountForUsersOn(t, nil, func(l *client.Lock) lockfs.Store { return lateChmod{l, closed} })
+		m.expect(t, users+`mkdir -m 777 d e d/sub; printf 1 | tee d/f > d/own; chmod 666 d/f; chown 1003 d/own`, "")
+		closed.Store(&c.closed)
+		m.expect(t, users+`eve '`+c.call+`' 2>&1 | sed 's/.*: //'; find d e | sort | xargs; cat d/f`,
+			c.want+"\nd d/f d/own d/sub e\n1")
+	}
+}
+
+// The state machine sees neither descriptors, working directories nor capabilities.
+func TestTheCheckOfAChangeRefusesNothingThatTheKernelAllows(t *testing.T) {
+	m := mountForUsers(t, nil)
+	m.expect(t, users+`
+		ann 'mkdir -m 770 team; mkdir -m 777 -p outer/inner; mkdir -m 1777 tmp; mkdir -m 555 fixed; touch tmp/{ann,own}'
+		chown 1003 tmp/own; touch fixed/{a,b}; chown 1001:2001 fixed/b
+		ben 'cd team; mkdir d; echo 1 > f; mv f d/g; truncate -s 1 d/g; chgrp 2001 d/g; touch d; rm -r d' && echo groups
+		eve rm tmp/own && ann 'touch tmp/other; chmod 644 tmp/other' && chown 1003 tmp/other && ann rm -f tmp/other &&
+			echo sticky
+		(cd outer/inner; chmod 700 ..; eve 'echo 1 > f; chmod 600 f; mv f g; rm g; mkdir d; rmdir d') && echo cwd
+		capable() { setpriv --reuid 1003 --regid 2003 --clear-groups --inh-caps +$1 --ambient-caps +$1 "${@:2}"; }
+		capable dac_override rm -f fixed/a && capable fowner chmod 600 tmp/ann && capable chown chown 1002 tmp/ann &&
+			echo capabilities
+		ann 'unshare -r true' 2>/dev/null && ann unshare -r rm fixed/b || rm fixed/b
+		ann '(umask 277; echo once > ro); cat ro'
+		touch f; chmod 4666 f; exec 3<>f; chmod 4600 f
+		eve 'perl -e "truncate(STDOUT, 4) or die; syswrite(STDOUT, q(kept)) or die" >&3'; cat f`,
+		"groups\nsticky\ncwd\ncapabilities\nonce\nkept")
+}
+
+func TestTransactionsObeyTheUmask(t *testing.T) {
+	m := mountForUsers(t, nil)
+	m.expect(t, users+`
+		for mask in 077 027 000; do
+			export R='{"do":[{"mkdir":"'$mask'"},{"put":"'$mask'/f","value":"x"}]}'
+			eve "umask $mask;" 'txn "$R"' > /dev/null; stat -c %a $mask $mask/f
+		done | xargs`, "700 600 750 640 755 644")
+}
+
+func TestThePastOfAFileObeysItsModeUnderAnotherName(t *testing.T) {
+	m := mountForUsers(t, nil)
+	m.expect(t, users+`
+		first=$(($(revision) + 1))
+		mkdir -m 700 private; mkdir moved remade open
+		for f in renamed twice hidden removed replaced public new {moved,remade,open}/f; do printf $f > $f; done
+		r=$(revision)
+		mv renamed b; chmod 600 b
+		mv twice c; printf 2 > c; mv c d; chmod 600 d; rm d
+		mv hidden private/
+		for i in {1..40}; do printf $i > removed; done; chmod 600 removed; rm removed; touch removed; rm removed
+		touch removed
+		chmod 600 replaced; mv new replaced
+		mv moved e; chmod 700 e
+		rm remade/f; chmod 700 remade; rmdir remade; mkdir remade
+		mv public g; mv g public; mv public h; mv open still; touch end
+		for f in renamed twice hidden removed replaced {moved,remade}/f public new open/f; do
+			eve cat .dc/at/$r/$f 2>&1 | sed 's/.*: //'; echo
+		done | grep . | uniq -c
+		eve replay $first | grep -oE 'value:[a-z0-9/]+' | sort -u | xargs`,
+		"7 "+denied+"\n      1 public\n      1 new\n      1 open/f\nvalue:new value:open/f value:public")
 }

@@ -99,9 +99,9 @@ func (d *dir) createFile(
 	h.Handle, err = d.shared.values.Create(ctx, key(path, false), content{h}, flags,
 		func(ctx context.Context) (_ valuefile.Version, isNew bool, err error) {
 			if ephemeral {
-				f, h.keep, err = d.store.Keep(ctx, path, exclusive, mode)
+				f, h.keep, err = d.store.Keep(synth.ByPath(ctx), path, exclusive, mode)
 			} else {
-				f, err = d.store.Create(ctx, path, exclusive, mode)
+				f, err = d.store.Create(synth.ByPath(ctx), path, exclusive, mode)
 			}
 			if err == nil {
 				err = synth.CheckCreated(ctx, key(path, false), permOf(f), flags)
@@ -133,12 +133,12 @@ func (f *file) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
 	if err := v.CheckSize(size); err != nil {
 		return err
 	}
-	_, err = v.Put(ctx, valuefile.Change{How: client.KVResize, Offset: size})
+	_, err = v.Put(synth.ByPath(ctx), valuefile.Change{How: client.KVResize, Offset: size})
 	return err
 }
 
 func (f *file) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error {
-	return f.store.SetAttr(ctx, f.path, mode, uid, gid, mtime)
+	return f.store.SetAttr(synth.ByPath(ctx), f.path, mode, uid, gid, mtime)
 }
 
 func (f *file) Getxattr(ctx context.Context, name string) ([]byte, error) {

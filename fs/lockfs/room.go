@@ -184,7 +184,7 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {
 	path := join(d.path, name)
-	f, err := d.store.Mkdir(ctx, path, mode)
+	f, err := d.store.Mkdir(synth.ByPath(ctx), path, mode)
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, 
 }
 
 func (d *dir) Unlink(ctx context.Context, name string) error {
-	return d.store.Remove(ctx, join(d.path, name), false)
+	return d.store.Remove(synth.ByPath(ctx), join(d.path, name), false)
 }
 
 func (d *dir) Rmdir(ctx context.Context, name string) error {
@@ -200,7 +200,7 @@ func (d *dir) Rmdir(ctx context.Context, name string) error {
 		return dc.Errorf(dc.Denied, "lock.remove", join(d.path, name),
 			"the control directory cannot be removed; it belongs to the store")
 	}
-	return d.store.Remove(ctx, join(d.path, name), true)
+	return d.store.Remove(synth.ByPath(ctx), join(d.path, name), true)
 }
 
 func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newName string, flags uint32) error {
@@ -213,11 +213,11 @@ func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newNam
 		return dc.Errorf(dc.Invalid, "lock.rename", join(d.path, name),
 			"RENAME_NOREPLACE is the only rename flag supported here")
 	}
-	return d.store.Rename(ctx, join(d.path, name), join(to.path, newName), flags&unix.RENAME_NOREPLACE != 0)
+	return d.store.Rename(synth.ByPath(ctx), join(d.path, name), join(to.path, newName), flags != 0)
 }
 
 func (d *dir) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error {
-	return d.store.SetAttr(ctx, d.path, mode, uid, gid, mtime)
+	return d.store.SetAttr(synth.ByPath(ctx), d.path, mode, uid, gid, mtime)
 }
 
 func (d *dir) Getxattr(ctx context.Context, name string) ([]byte, error) {

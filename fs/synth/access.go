@@ -1,7 +1,9 @@
 package synth
 
 import (
+	"bytes"
 	"context"
+	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -23,6 +25,51 @@ func WithGroups(ctx context.Context) context.Context {
 		p.Groups = []uint32{}
 	}
 	return dc.WithPrincipal(ctx, p)
+}
+
+// Creating returns the principal of ctx with its supplementary groups and its umask, for a control file that makes
+// other files for its opener. A process that the daemon cannot see has neither.
+func Creating(ctx context.Context) dc.Principal {
+	p, _ := dc.PrincipalOf(WithGroups(ctx))
+	if v, ok := ctx.Value(visitKey{}).(visit); ok {
+		umask, _ := strconv.ParseUint(string(statusLine(v.pid, "Umask")), 8, 32)
+		p.Umask = uint32(umask)
+	}
+	return p
+}
+
+type descriptorKey struct{}
+
+// ByPath has the modes checked again when the change of a system call is applied, since another node may have changed
+// them after the kernel looked. It does so only if that check can know all that the kernel did. So it leaves ctx as it
+// is for a process that the daemon cannot see, has another uid than the request, or has a capability that overrides
+// modes, in whichever user namespace. It costs a read of /proc, except for root.
+func ByPath(ctx context.Context) context.Context {
+	const overriding = 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_FOWNER | 1<<unix.CAP_CHOWN
+	p, _ := dc.PrincipalOf(ctx)
+	v, ok := ctx.Value(visitKey{}).(visit)
+	if !ok || p.UID == 0 || ctx.Value(descriptorKey{}) != nil {
+		return ctx
+	}
+	status := readStatus(v.pid)
+	uid, _ := status.fileID("Uid")
+	gid, known := status.fileID("Gid")
+	capabilities, err := strconv.ParseUint(string(status.line("CapEff")), 16, 64)
+	if !known || uid != p.UID || err != nil || capabilities&overriding != 0 {
+		return ctx
+	}
+	p.ByPath, p.KernelGroups = true, append([]uint32{gid}, status.groups()...)
+	if g := v.door.guest; g != nil && g.RootID != 0 && slices.Contains(p.KernelGroups, g.RootID) {
+		p.KernelGroups[slices.Index(p.KernelGroups, g.RootID)] = 0 // as the task's mount shows that group
+	}
+	return dc.WithPrincipal(ctx, p)
+}
+
+// fileID returns the last id of the line Uid or Gid, which is the one that counts for files.
+func (s procStatus) fileID(name string) (id uint32, ok bool) {
+	line := s.line(name)
+	n, err := strconv.ParseUint(string(line[bytes.LastIndexByte(line, '\t')+1:]), 10, 32)
+	return uint32(n), err == nil
 }
 
 // CheckOpen returns dc.Denied unless the caller may open a file with the flags of open(2). The kernel checks the file that

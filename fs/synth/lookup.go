@@ -192,7 +192,8 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 		var h Handle
 		if fh, ok := in.GetFh(); ok {
 			if o, ok := s.handle(fh); ok {
-				h, ctx = o.h, o.fenced(ctx)
+				// The time that comes along is the descriptor's change too; see ByPath.
+				h, ctx = o.h, context.WithValue(o.fenced(ctx), descriptorKey{}, true)
 			}
 		}
 		if r, ok := h.(Resizer); ok {

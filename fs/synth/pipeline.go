@@ -53,7 +53,7 @@ func (f *pipelineFile[R]) Parallel() bool { return true }
 
 func (f *pipelineFile[R]) Open(ctx context.Context, flags uint32) (Handle, error) {
 	h := &pipeline[R]{f: f, flags: flags, changed: make(chan struct{})}
-	h.opener, _ = dc.PrincipalOf(WithGroups(ctx))
+	h.opener = Creating(ctx)
 	h.input.Max, h.threads.opener = f.s.Max, threadOf(ctx)
 	h.noReader = flags&unix.O_ACCMODE == unix.O_WRONLY
 	return h, nil

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -35,11 +36,17 @@ type convoyKey struct {
 	// for them.
 	continues  bool
 	shortLease bool // of gets; see WithShortLease
+	// The rest is of changes by path, which are checked for the principal of the batch.
+	groups string
+	perm   dc.Perm // of the table
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {
 	p, _ := dc.PrincipalOf(ctx)
 	key := convoyKey{table: table, group: g, uid: p.UID, gid: p.GID, job: p.Job}
+	if p.ByPath {
+		key.groups = fmt.Sprint(p.Groups, p.KernelGroups)
+	}
 	if v := p.Via; v != nil {
 		key.via = delegationKey{v.Login, v.JobID, v.Version, v.Subject, [...]bool{
 			true, v.Narrowed, v.Admin, v.Unchecked, v.Anonymous, v.Web, v.Worker, v.Believed,

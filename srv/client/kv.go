@@ -289,7 +289,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
 					IfRevision: uint64(p.IfRevision), Replacement: replacement, Undo: p.Undo,
-					Temporary: p.Temporary, Reserve: p.Reserve, Release: p.Release,
+					Temporary: p.Temporary, Reserve: p.Reserve, Release: p.Release, TablePerm: pathPerm(ctx, t.Perm()),
 				})
 			})
 			return new(kvRow(reply.GetRow())), err
@@ -300,7 +300,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 			return err
 		}
 		with := convoyKeyOf(ctx, t.ID, g)
-		with.continues = continues
+		with.continues, with.perm = continues, t.Perm()
 		put := &command.KVPut{
 			IfRevision: uint64(p.IfRevision), Undo: p.Undo && p.IfRevision != 0,
 			Temporary: p.Temporary, Reserve: p.Reserve, Release: p.Release,
@@ -335,6 +335,7 @@ func (k *KV) Remove(ctx context.Context, t Descriptor, key string, dir bool) err
 	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
 		return c.Remove(ctx, &dcpb.KVRemoveRequest{
 			Header: h, Table: t.ID, Key: []byte(key), Dir: dir, Remover: removerOf(ctx),
+			TablePerm: pathPerm(ctx, t.Perm()),
 		})
 	})
 	return err
@@ -343,7 +344,9 @@ func (k *KV) Remove(ctx context.Context, t Descriptor, key string, dir bool) err
 // Mkdir makes a directory.
 func (k *KV) Mkdir(ctx context.Context, t Descriptor, key string, mode uint32) (KVRow, error) {
 	return k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.Mkdir(ctx, &dcpb.KVMkdirRequest{Header: h, Table: t.ID, Key: []byte(key), Mode: mode})
+		return c.Mkdir(ctx, &dcpb.KVMkdirRequest{
+			Header: h, Table: t.ID, Key: []byte(key), Mode: mode, TablePerm: pathPerm(ctx, t.Perm()),
+		})
 	})
 }
 
@@ -355,7 +358,10 @@ func (k *KV) Rename(ctx context.Context, t Descriptor, from, to string, noReplac
 			target = 0
 		}
 		_, err := kvCall(ctx, k.c.Mutate, source, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Rename(ctx, &dcpb.KVRenameRequest{Header: h, Table: t.ID, From: []byte(from), To: []byte(to), NoReplace: noReplace, Target: uint64(target)})
+			return c.Rename(ctx, &dcpb.KVRenameRequest{
+				Header: h, Table: t.ID, From: []byte(from), To: []byte(to), NoReplace: noReplace,
+				Target: uint64(target), TablePerm: pathPerm(ctx, t.Perm()),
+			})
 		})
 		return err
 	})
@@ -365,6 +371,7 @@ func (k *KV) Rename(ctx context.Context, t Descriptor, from, to string, noReplac
 func (k *KV) SetAttr(ctx context.Context, t Descriptor, key string, mode, uid, gid *uint32, mtime *time.Time) error {
 	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
 		r := &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), Mode: mode, Uid: uid, Gid: gid}
+		r.TablePerm = pathPerm(ctx, t.Perm())
 		if mtime != nil {
 			r.MtimeMs = new(mtime.UnixMilli())
 		}
@@ -376,7 +383,10 @@ func (k *KV) SetAttr(ctx context.Context, t Descriptor, key string, mode, uid, g
 // SetTTL gives a row a time to live from now on; 0: for ever. Replacing its value gives it that of the table again.
 func (k *KV) SetTTL(ctx context.Context, t Descriptor, key string, ttl time.Duration) error {
 	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.SetAttr(ctx, &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), TtlMs: new(ttl.Milliseconds())})
+		return c.SetAttr(ctx, &dcpb.KVSetAttrRequest{
+			Header: h, Table: t.ID, Key: []byte(key), TtlMs: new(ttl.Milliseconds()),
+			TablePerm: pathPerm(ctx, t.Perm()),
+		})
 	})
 	return err
 }
@@ -509,6 +519,7 @@ func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []step[com
 		}
 		return c.Puts(ctx, &dcpb.KVPutsRequest{
 			Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}, Replacements: replacements,
+			TablePerm: pathPerm(ctx, key.perm),
 		})
 	})
 	rows := make([]*KVRow, len(res.GetRows()))

@@ -21,6 +21,14 @@ func tablePerm(ctx context.Context, t Descriptor) *command.KVOwner {
 	return &command.KVOwner{Uid: t.UID, Gid: t.GID, Mode: t.Mode}
 }
 
+// pathPerm is tablePerm for a change of one row. It is nil unless that is by path, and so is checked.
+func pathPerm(ctx context.Context, table dc.Perm) *command.KVOwner {
+	if p, _ := dc.PrincipalOf(ctx); !p.ByPath {
+		return nil
+	}
+	return &command.KVOwner{Uid: table.UID, Gid: table.GID, Mode: table.Mode}
+}
+
 // inherit gives a directory that nobody made the permissions of the nearest one above it that has its own, or of the
 // table if that is nil.
 func (r *KVRow) inherit(t Descriptor, above *command.KVOwner) {

@@ -21,6 +21,7 @@ const (
 const (
 	modeBits   = 0o7777
 	modeSticky = 0o1000
+	modeSetID  = 0o6000
 )
 
 // String describes f for an error message.
@@ -71,6 +72,17 @@ func (p Principal) CheckRemove(op, path string, dir, entry Perm) error {
 	return Errorf(Denied, op, path, "uid %d may not write its directory (%s)", p.UID, dir)
 }
 
+// CheckReplace checks that p may put something at a path in dir, in the place of entry unless that is nil.
+func (p Principal) CheckReplace(op, path string, dir Perm, entry *Perm) error {
+	if entry != nil {
+		return p.CheckRemove(op, path, dir, *entry)
+	}
+	if !p.May(dir, MayWrite|MaySearch) {
+		return Errorf(Denied, op, path, "uid %d may not write its directory (%s)", p.UID, dir)
+	}
+	return nil
+}
+
 // Refuse returns the error for a file at path that does not give p all the rights in want. It names one that p lacks.
 func (p Principal) Refuse(op, path string, f Perm, want Right) error {
 	verb := "write"
@@ -105,3 +117,52 @@ func (p Principal) ChangePerm(f Perm, mode, uid, gid *uint32) (Perm, error) {
 	}
 	return f, nil
 }
+
+// onlyDropsSetID reports whether a chmod to mode changes nothing of f but to clear set-id bits. The kernel makes such a
+// call in the name of whoever writes the file.
+func (f Perm) onlyDropsSetID(mode uint32) bool {
+	return mode&^f.Mode == 0 && f.Mode&^mode&^modeSetID == 0
+}
+
+// A Changer is a caller whose changes of rows and lock files are checked against the modes as they are applied.
+type Changer struct {
+	UID, GID uint32
+	Groups   []uint32
+	// Resolved says that a trusted kernel has followed the path. It may have begun at a descriptor or a working
+	// directory below one that is closed, so only the last directory is checked.
+	Resolved bool
+	// Opened says that the change may come through a descriptor. As in NFS an owner may then write whatever the mode,
+	// so that a file which was made with mode 0444 can be filled.
+	Opened bool
+}
+
+// Changer returns whom the changes of p are checked for. It returns false for root, and for calls on which a trusted
+// kernel has the last word.
+func (p Principal) Changer() (Changer, bool) {
+	if p.UID == 0 || !p.ByPath && !p.NeedsModes() {
+		return Changer{}, false
+	}
+	if len(p.KernelGroups) > 0 && !p.NeedsModes() {
+		return Changer{UID: p.UID, GID: p.KernelGroups[0], Groups: p.KernelGroups[1:], Resolved: true}, true
+	}
+	return Changer{UID: p.UID, GID: p.GID, Groups: p.Groups, Opened: !p.ByPath}, true
+}
+
+// CheckSetAttr checks a change of the mode, owner, group or times of f; nil arguments change nothing. Setting a time
+// takes the right to write, or ownership.
+func (c Changer) CheckSetAttr(op, path string, f Perm, mode, uid, gid *uint32) error {
+	who := c.Principal()
+	if mode != nil && uid == nil && gid == nil && f.onlyDropsSetID(*mode) && c.Resolved {
+		return nil // the writer's descriptor may be older than the mode
+	}
+	if _, err := who.ChangePerm(f, mode, uid, gid); err != nil {
+		return Wrap(err, op, path)
+	}
+	if who.Owns(f) || who.May(f, MayWrite) {
+		return nil
+	}
+	return who.Refuse(op, path, f, MayWrite)
+}
+
+// Principal returns the ids of c.
+func (c Changer) Principal() Principal { return Principal{UID: c.UID, GID: c.GID, Groups: c.Groups} }

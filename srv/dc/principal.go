@@ -13,6 +13,15 @@ type Principal struct {
 	Job      string // the job the caller is a task of, if any
 	// Via is nil for a daemon itself, and for callers on a node of 0.11.
 	Via *Delegation
+
+	// Umask is taken from the modes of what a transaction or a load makes.
+	Umask uint32
+	// ByPath says that a change of a row or a lock file names it by path, and not by a descriptor, which would keep its
+	// rights. The modes are then checked as the change is applied. They always are if [Principal.NeedsModes].
+	ByPath bool
+	// KernelGroups, with ByPath, are the groups for which a kernel has allowed the system call, the primary one first.
+	// They differ from GID and Groups if those come from a login.
+	KernelGroups []uint32
 }
 
 // System is the principal of the daemon's own controllers.

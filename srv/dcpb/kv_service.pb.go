@@ -317,8 +317,9 @@ func (x *KVGetsReply) GetCommits() uint64 {
 type KVPutsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Puts          *command.KVPuts        `protobuf:"bytes,2,opt,name=puts,proto3" json:"puts,omitempty"`                          // the owners must be the caller
-	Replacements  []uint64               `protobuf:"fixed64,3,rep,packed,name=replacements,proto3" json:"replacements,omitempty"` // for each put, as in KVPutRequest
+	Puts          *command.KVPuts        `protobuf:"bytes,2,opt,name=puts,proto3" json:"puts,omitempty"`                              // the owners must be the caller
+	Replacements  []uint64               `protobuf:"fixed64,3,rep,packed,name=replacements,proto3" json:"replacements,omitempty"`     // for each put, as in KVPutRequest
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -370,6 +371,13 @@ func (x *KVPutsRequest) GetPuts() *command.KVPuts {
 func (x *KVPutsRequest) GetReplacements() []uint64 {
 	if x != nil {
 		return x.Replacements
+	}
+	return nil
+}
+
+func (x *KVPutsRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
 	}
 	return nil
 }
@@ -1258,6 +1266,7 @@ type KVPutRequest struct {
 	Temporary     bool                   `protobuf:"varint,130,opt,name=temporary,proto3" json:"temporary,omitempty"`
 	Reserve       bool                   `protobuf:"varint,131,opt,name=reserve,proto3" json:"reserve,omitempty"`
 	Release       bool                   `protobuf:"varint,132,opt,name=release,proto3" json:"release,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1404,6 +1413,13 @@ func (x *KVPutRequest) GetRelease() bool {
 	return false
 }
 
+func (x *KVPutRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVChangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1463,7 +1479,8 @@ type KVRemoveRequest struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
 	IfRevision    uint64                 `protobuf:"varint,5,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
-	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"` // see command.KVRemove
+	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"`                    // see command.KVRemove
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1540,12 +1557,20 @@ func (x *KVRemoveRequest) GetRemover() uint64 {
 	return 0
 }
 
+func (x *KVRemoveRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVMkdirRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Mode          uint32                 `protobuf:"varint,4,opt,name=mode,proto3" json:"mode,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1608,6 +1633,13 @@ func (x *KVMkdirRequest) GetMode() uint32 {
 	return 0
 }
 
+func (x *KVMkdirRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVRenameRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1615,7 +1647,8 @@ type KVRenameRequest struct {
 	From          []byte                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To            []byte                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	NoReplace     bool                   `protobuf:"varint,5,opt,name=no_replace,json=noReplace,proto3" json:"no_replace,omitempty"`
-	Target        uint64                 `protobuf:"varint,6,opt,name=target,proto3" json:"target,omitempty"` // the group that has `to`, if that is another
+	Target        uint64                 `protobuf:"varint,6,opt,name=target,proto3" json:"target,omitempty"`                         // the group that has `to`, if that is another
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1692,6 +1725,13 @@ func (x *KVRenameRequest) GetTarget() uint64 {
 	return 0
 }
 
+func (x *KVRenameRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVSetAttrRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1702,6 +1742,7 @@ type KVSetAttrRequest struct {
 	Gid           *uint32                `protobuf:"varint,6,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	MtimeMs       *int64                 `protobuf:"varint,7,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
 	TtlMs         *int64                 `protobuf:"varint,8,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,133,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1790,6 +1831,13 @@ func (x *KVSetAttrRequest) GetTtlMs() int64 {
 		return *x.TtlMs
 	}
 	return 0
+}
+
+func (x *KVSetAttrRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
 }
 
 // KVSetTableRequest changes the settings that are present.
@@ -3651,11 +3699,13 @@ const file_kv_service_proto_rawDesc = "" +
 	"\asettled\x18_ \x01(\bR\asettled\"N\n" +
 	"\vKVGetsReply\x12%\n" +
 	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\x12\x18\n" +
-	"\acommits\x18_ \x01(\x04R\acommits\"\x85\x01\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"\xbd\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
 	"\x04puts\x18\x02 \x01(\v2\x15.dc.command.v1.KVPutsR\x04puts\x12\"\n" +
-	"\freplacements\x18\x03 \x03(\x06R\freplacements\"/\n" +
+	"\freplacements\x18\x03 \x03(\x06R\freplacements\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"/\n" +
 	"\x0fKVVersionsReply\x12\x1c\n" +
 	"\trevisions\x18\x01 \x03(\x04R\trevisions\"r\n" +
 	"\x12KVConfigureRequest\x12%\n" +
@@ -3730,7 +3780,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"M\n" +
 	"\vKVListReply\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\x12\x18\n" +
-	"\acommits\x18_ \x01(\x04R\acommits\"\xb7\x03\n" +
+	"\acommits\x18_ \x01(\x04R\acommits\"\xef\x03\n" +
 	"\fKVPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3751,10 +3801,12 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04undo\x18F \x01(\bR\x04undo\x12\x1d\n" +
 	"\ttemporary\x18\x82\x01 \x01(\bR\ttemporary\x12\x19\n" +
 	"\areserve\x18\x83\x01 \x01(\bR\areserve\x12\x19\n" +
-	"\arelease\x18\x84\x01 \x01(\bR\arelease\"O\n" +
+	"\arelease\x18\x84\x01 \x01(\bR\arelease\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"O\n" +
 	"\rKVChangeReply\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\"\n" +
-	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\xae\x01\n" +
+	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\xe6\x01\n" +
 	"\x0fKVRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3762,12 +3814,16 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03dir\x18\x04 \x01(\bR\x03dir\x12\x1f\n" +
 	"\vif_revision\x18\x05 \x01(\x04R\n" +
 	"ifRevision\x12\x19\n" +
-	"\aremover\x18\x82\x01 \x01(\x06R\aremover\"s\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xab\x01\n" +
 	"\x0eKVMkdirRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x12\n" +
-	"\x04mode\x18\x04 \x01(\rR\x04mode\"\xa9\x01\n" +
+	"\x04mode\x18\x04 \x01(\rR\x04mode\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xe1\x01\n" +
 	"\x0fKVRenameRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3775,7 +3831,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x1d\n" +
 	"\n" +
 	"no_replace\x18\x05 \x01(\bR\tnoReplace\x12\x16\n" +
-	"\x06target\x18\x06 \x01(\x04R\x06target\"\x95\x02\n" +
+	"\x06target\x18\x06 \x01(\x04R\x06target\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xcd\x02\n" +
 	"\x10KVSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3784,7 +3842,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03uid\x18\x05 \x01(\rH\x01R\x03uid\x88\x01\x01\x12\x15\n" +
 	"\x03gid\x18\x06 \x01(\rH\x02R\x03gid\x88\x01\x01\x12\x1e\n" +
 	"\bmtime_ms\x18\a \x01(\x03H\x03R\amtimeMs\x88\x01\x01\x12\x1a\n" +
-	"\x06ttl_ms\x18\b \x01(\x03H\x04R\x05ttlMs\x88\x01\x01B\a\n" +
+	"\x06ttl_ms\x18\b \x01(\x03H\x04R\x05ttlMs\x88\x01\x01\x126\n" +
+	"\n" +
+	"table_perm\x18\x85\x01 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePermB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
@@ -4079,135 +4139,141 @@ var file_kv_service_proto_depIdxs = []int32{
 	14,  // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
 	45,  // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
 	49,  // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	45,  // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	50,  // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	45,  // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	1,   // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	45,  // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	45,  // 14: dc.v1.KVProbeRequest.header:type_name -> dc.v1.Header
-	1,   // 15: dc.v1.KVProbeRequest.spans:type_name -> dc.v1.KVSpan
-	51,  // 16: dc.v1.KVProbeReply.holders:type_name -> dc.command.v1.KVValueHolder
-	45,  // 17: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	52,  // 18: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	45,  // 19: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	47,  // 20: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	48,  // 21: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	46,  // 22: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
-	12,  // 23: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	47,  // 24: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	45,  // 25: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	1,   // 26: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	47,  // 27: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	12,  // 28: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	45,  // 29: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	12,  // 30: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	45,  // 31: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	45,  // 32: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	45,  // 33: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	45,  // 34: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	45,  // 35: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	45,  // 36: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	24,  // 37: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	25,  // 38: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	25,  // 39: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	47,  // 40: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	45,  // 41: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	53,  // 42: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	47,  // 43: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	45,  // 44: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
-	54,  // 45: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
-	55,  // 46: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
-	30,  // 47: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	45,  // 48: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	30,  // 49: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	47,  // 50: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	45,  // 51: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	56,  // 52: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
-	1,   // 53: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	47,  // 54: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	45,  // 55: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
-	47,  // 56: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	1,   // 57: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
-	57,  // 58: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
-	30,  // 59: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	45,  // 60: dc.v1.KVHoldRequest.header:type_name -> dc.v1.Header
-	45,  // 61: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	45,  // 62: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,   // 63: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	47,  // 64: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	30,  // 65: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	45,  // 66: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	42,  // 67: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	50,  // 68: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	58,  // 69: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
-	59,  // 70: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
-	45,  // 71: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	45,  // 72: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	13,  // 73: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	15,  // 74: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	17,  // 75: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	19,  // 76: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	20,  // 77: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	21,  // 78: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	22,  // 79: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	26,  // 80: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	27,  // 81: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	28,  // 82: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
-	31,  // 83: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	32,  // 84: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	35,  // 85: dc.v1.KV.Hold:input_type -> dc.v1.KVHoldRequest
-	40,  // 86: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	33,  // 87: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
-	43,  // 88: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	43,  // 89: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	37,  // 90: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	38,  // 91: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	44,  // 92: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	23,  // 93: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,   // 94: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,   // 95: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	13,  // 96: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,   // 97: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,   // 98: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,   // 99: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,   // 100: dc.v1.KV.Probe:input_type -> dc.v1.KVProbeRequest
-	11,  // 101: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,   // 102: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	14,  // 103: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	16,  // 104: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	18,  // 105: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	18,  // 106: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	18,  // 107: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	18,  // 108: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	18,  // 109: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	29,  // 110: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	60,  // 111: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	60,  // 112: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
-	18,  // 113: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	34,  // 114: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	36,  // 115: dc.v1.KV.Hold:output_type -> dc.v1.KVHoldReply
-	41,  // 116: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	61,  // 117: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
-	18,  // 118: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	18,  // 119: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	18,  // 120: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	39,  // 121: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	18,  // 122: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	18,  // 123: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,   // 124: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	60,  // 125: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,   // 126: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	18,  // 127: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	18,  // 128: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	18,  // 129: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	10,  // 130: dc.v1.KV.Probe:output_type -> dc.v1.KVProbeReply
-	60,  // 131: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	18,  // 132: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	103, // [103:133] is the sub-list for method output_type
-	73,  // [73:103] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	47,  // 9: dc.v1.KVPutsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 10: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	50,  // 11: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	45,  // 12: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,   // 13: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	45,  // 14: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	45,  // 15: dc.v1.KVProbeRequest.header:type_name -> dc.v1.Header
+	1,   // 16: dc.v1.KVProbeRequest.spans:type_name -> dc.v1.KVSpan
+	51,  // 17: dc.v1.KVProbeReply.holders:type_name -> dc.command.v1.KVValueHolder
+	45,  // 18: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	52,  // 19: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	45,  // 20: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	47,  // 21: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	48,  // 22: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	46,  // 23: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	12,  // 24: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	47,  // 25: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	45,  // 26: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,   // 27: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	47,  // 28: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	12,  // 29: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	45,  // 30: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	47,  // 31: dc.v1.KVPutRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	12,  // 32: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	45,  // 33: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	47,  // 34: dc.v1.KVRemoveRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 35: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	47,  // 36: dc.v1.KVMkdirRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 37: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	47,  // 38: dc.v1.KVRenameRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 39: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	47,  // 40: dc.v1.KVSetAttrRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 41: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	45,  // 42: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	24,  // 43: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	25,  // 44: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	25,  // 45: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	47,  // 46: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 47: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	53,  // 48: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	47,  // 49: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 50: dc.v1.KVCommitRequest.header:type_name -> dc.v1.Header
+	54,  // 51: dc.v1.KVCommitRequest.parts:type_name -> dc.command.v1.KVPart
+	55,  // 52: dc.v1.KVCommitRequest.refusal:type_name -> dc.command.v1.Refusal
+	30,  // 53: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	45,  // 54: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	30,  // 55: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	47,  // 56: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 57: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	56,  // 58: dc.v1.KVScanRequest.lookup:type_name -> dc.v1.KVLookup
+	1,   // 59: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	47,  // 60: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	45,  // 61: dc.v1.KVSearchRequest.header:type_name -> dc.v1.Header
+	47,  // 62: dc.v1.KVSearchRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	1,   // 63: dc.v1.KVSearchRequest.spans:type_name -> dc.v1.KVSpan
+	57,  // 64: dc.v1.KVSearchRequest.stats:type_name -> dc.v1.KVSearchStats
+	30,  // 65: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	45,  // 66: dc.v1.KVHoldRequest.header:type_name -> dc.v1.Header
+	45,  // 67: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	45,  // 68: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,   // 69: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	47,  // 70: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	30,  // 71: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	45,  // 72: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	42,  // 73: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	50,  // 74: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	58,  // 75: dc.v1.KVStatReply.safeguards:type_name -> dc.command.v1.Safeguards
+	59,  // 76: dc.v1.KVStatReply.indexes:type_name -> dc.v1.KVIndexInfo
+	45,  // 77: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	45,  // 78: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	13,  // 79: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	15,  // 80: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	17,  // 81: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	19,  // 82: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	20,  // 83: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	21,  // 84: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	22,  // 85: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	26,  // 86: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	27,  // 87: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28,  // 88: dc.v1.KV.Commit:input_type -> dc.v1.KVCommitRequest
+	31,  // 89: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	32,  // 90: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	35,  // 91: dc.v1.KV.Hold:input_type -> dc.v1.KVHoldRequest
+	40,  // 92: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	33,  // 93: dc.v1.KV.Search:input_type -> dc.v1.KVSearchRequest
+	43,  // 94: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	43,  // 95: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	37,  // 96: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	38,  // 97: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	44,  // 98: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	23,  // 99: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,   // 100: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,   // 101: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	13,  // 102: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,   // 103: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,   // 104: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,   // 105: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,   // 106: dc.v1.KV.Probe:input_type -> dc.v1.KVProbeRequest
+	11,  // 107: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,   // 108: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	14,  // 109: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	16,  // 110: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	18,  // 111: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	18,  // 112: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	18,  // 113: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	18,  // 114: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	18,  // 115: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	29,  // 116: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	60,  // 117: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	60,  // 118: dc.v1.KV.Commit:output_type -> dc.command.v1.KVResult
+	18,  // 119: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	34,  // 120: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	36,  // 121: dc.v1.KV.Hold:output_type -> dc.v1.KVHoldReply
+	41,  // 122: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	61,  // 123: dc.v1.KV.Search:output_type -> dc.v1.KVSearchReply
+	18,  // 124: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	18,  // 125: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	18,  // 126: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	39,  // 127: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	18,  // 128: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	18,  // 129: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,   // 130: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	60,  // 131: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,   // 132: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	18,  // 133: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	18,  // 134: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	18,  // 135: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	10,  // 136: dc.v1.KV.Probe:output_type -> dc.v1.KVProbeReply
+	60,  // 137: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	18,  // 138: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	109, // [109:139] is the sub-list for method output_type
+	79,  // [79:109] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }

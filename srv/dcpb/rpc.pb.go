@@ -25,15 +25,19 @@ const (
 
 // Principal is who a request speaks for; the server compares node with the peer's certificate.
 type Principal struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
-	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
-	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
-	Pid           uint32                 `protobuf:"varint,5,opt,name=pid,proto3" json:"pid,omitempty"`
-	Command       string                 `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"`
-	Job           string                 `protobuf:"bytes,7,opt,name=job,proto3" json:"job,omitempty"`
-	Via           *Delegation            `protobuf:"bytes,8,opt,name=via,proto3" json:"via,omitempty"` // absent: the daemon, or a node of 0.11
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Uid     uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid     uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
+	Groups  []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Node    uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
+	Pid     uint32                 `protobuf:"varint,5,opt,name=pid,proto3" json:"pid,omitempty"`
+	Command string                 `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"`
+	Job     string                 `protobuf:"bytes,7,opt,name=job,proto3" json:"job,omitempty"`
+	Via     *Delegation            `protobuf:"bytes,8,opt,name=via,proto3" json:"via,omitempty"` // absent: the daemon, or a node of 0.11
+	// See dc.Principal.
+	Umask         uint32   `protobuf:"varint,130,opt,name=umask,proto3" json:"umask,omitempty"`
+	ByPath        bool     `protobuf:"varint,131,opt,name=by_path,json=byPath,proto3" json:"by_path,omitempty"`
+	KernelGroups  []uint32 `protobuf:"varint,132,rep,packed,name=kernel_groups,json=kernelGroups,proto3" json:"kernel_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -120,6 +124,27 @@ func (x *Principal) GetJob() string {
 func (x *Principal) GetVia() *Delegation {
 	if x != nil {
 		return x.Via
+	}
+	return nil
+}
+
+func (x *Principal) GetUmask() uint32 {
+	if x != nil {
+		return x.Umask
+	}
+	return 0
+}
+
+func (x *Principal) GetByPath() bool {
+	if x != nil {
+		return x.ByPath
+	}
+	return false
+}
+
+func (x *Principal) GetKernelGroups() []uint32 {
+	if x != nil {
+		return x.KernelGroups
 	}
 	return nil
 }
@@ -631,7 +656,7 @@ var File_rpc_proto protoreflect.FileDescriptor
 
 const file_rpc_proto_rawDesc = "" +
 	"\n" +
-	"\trpc.proto\x12\x05dc.v1\"\xbe\x01\n" +
+	"\trpc.proto\x12\x05dc.v1\"\x95\x02\n" +
 	"\tPrincipal\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
@@ -640,7 +665,10 @@ const file_rpc_proto_rawDesc = "" +
 	"\x03pid\x18\x05 \x01(\rR\x03pid\x12\x18\n" +
 	"\acommand\x18\x06 \x01(\tR\acommand\x12\x10\n" +
 	"\x03job\x18\a \x01(\tR\x03job\x12#\n" +
-	"\x03via\x18\b \x01(\v2\x11.dc.v1.DelegationR\x03via\"\xf1\x02\n" +
+	"\x03via\x18\b \x01(\v2\x11.dc.v1.DelegationR\x03via\x12\x15\n" +
+	"\x05umask\x18\x82\x01 \x01(\rR\x05umask\x12\x18\n" +
+	"\aby_path\x18\x83\x01 \x01(\bR\x06byPath\x12$\n" +
+	"\rkernel_groups\x18\x84\x01 \x03(\rR\fkernelGroups\"\xf1\x02\n" +
 	"\n" +
 	"Delegation\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +

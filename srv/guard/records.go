@@ -67,6 +67,7 @@ func (r *Records) Verify(ctx context.Context, node dc.NodeID, claimed dc.Princip
 	}
 	who.PID, who.Command, who.Via.Worker = claimed.PID, claimed.Command[:min(len(claimed.Command), maxCommand)], true
 	who.Command = strings.ToValidUTF8(who.Command, "")
+	who.Umask, who.ByPath = claimed.Umask, claimed.ByPath // neither gives a right
 	return who, nil
 }
 

@@ -11,8 +11,13 @@ import (
 	"missingos/storage/machine/kv"
 )
 
-// The kernel has checked system calls on rows, unless the caller is untrusted (modes.go). What comes through control
-// files is checked here, or as it is applied.
+// What comes through control files is checked here, or as it is applied. modes.go has the checks of system calls.
+
+// bulkOwner is who the new rows of a transaction or a load belong to.
+func bulkOwner(h *dcpb.Header) *command.KVOwner {
+	p := rpc.Principal(h)
+	return owner(p, 0o644&^p.Umask)
+}
 
 // callerOf returns who a request is checked for; nil for root. table is the owner and mode of the table, which the
 // request brings along. A node before 0.12 brings none, and its kernel has checked the table already.

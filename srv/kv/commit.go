@@ -100,7 +100,7 @@ func (a *attempt) addPart(ctx context.Context, h *dcpb.Header, p *command.KVPart
 	}
 	a.decision.Parts = append(a.decision.Parts, &command.KVPart{Group: p.Group, Txn: &command.KVTxn{
 		Table: p.Txn.Table, Conditions: p.Txn.Conditions, Then: p.Txn.Then, Otherwise: p.Txn.Otherwise,
-		Owner: owner(rpc.Principal(h), 0o644), Caller: callerOf(h, perm),
+		Owner: bulkOwner(h), Caller: callerOf(h, perm),
 	}})
 	return nil
 }

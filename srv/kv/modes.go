@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -13,13 +12,12 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
 
-// The modes of rows, for callers whose kernel is not trusted to have checked them. A read is checked in the view that
-// it reads. A change is checked in the leader's state just before it is proposed.
+// The modes of rows. A change carries its caller, and is checked as it is applied. For a caller whose kernel is not
+// trusted, a read is checked too, in the view that it reads.
 
 // maxAdvance is how far beyond its clock such a caller may lift a group's revision, which counts microseconds.
 const maxAdvance = time.Minute
@@ -53,154 +51,95 @@ func (s *Service) tablePerm(
 	return &command.KVOwner{Uid: perm.UID, Gid: perm.GID, Mode: perm.Mode}, err
 }
 
-// A modeCheck judges the changes of one untrusted caller in one state of a table.
-type modeCheck struct {
-	op    string
-	who   dc.Principal
-	id    uint64
-	table *kv.Table
-	rows  kv.Rows
-	guard *kv.Guard
+// changerOf returns whom a change is checked for as it is applied. That is nil if a trusted kernel has the last word,
+// and while a replica may run 0.12; checkChange then checks an untrusted caller. brought is as in tablePerm.
+func (s *Service) changerOf(
+	ctx context.Context, h *dcpb.Header, table uint64, brought *command.KVOwner,
+) (*command.KVCaller, error) {
+	if _, checked := rpc.Principal(h).Changer(); !checked || s.cfg.Format013.Check() != nil {
+		return nil, nil
+	}
+	return s.caller(ctx, h, table, brought)
 }
 
-func (s *Service) checkModes(
-	ctx context.Context, op string, h *dcpb.Header, table uint64, check func(*modeCheck) error,
-) error {
-	r, who, err := s.admit(op, h)
-	if err != nil {
-		return err
-	}
-	perm, err := s.tablePerm(ctx, h, table, nil)
-	if err != nil {
-		return err
-	}
-	return r.Local(func(rd storage.Reader) error {
-		t, err := kv.Open(rd, op, table)
+// caller is changerOf without its exceptions. Unlike tablePerm it leaves the refusal by the table's mode to the state
+// machine, so that a repeated request gets its stored result.
+func (s *Service) caller(
+	ctx context.Context, h *dcpb.Header, table uint64, perm *command.KVOwner,
+) (*command.KVCaller, error) {
+	if untrusted(h) || perm == nil {
+		_, known, err := s.describe(ctx, table)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		rows := kv.Unpacked(rd)
-		return check(&modeCheck{op, who, table, t, rows, kv.NewGuard(op, rows, table, callerOf(h, perm))})
-	})
-}
-
-// entry is kv.Guard.Entry, or dc.WrongEpoch if this group does not have the key.
-func (m *modeCheck) entry(key []byte) (dir dc.Perm, entry *dc.Perm, err error) {
-	if err := cmp.Or(kv.CheckKey(m.op, key), m.table.Readable(m.op, key)); err != nil {
-		return dir, nil, err
+		perm = &command.KVOwner{Uid: known.UID, Gid: known.GID, Mode: known.Mode}
 	}
-	return m.guard.Entry(m.rows, m.id, key)
+	c, _ := rpc.Principal(h).Changer()
+	return &command.KVCaller{
+		Uid: c.UID, Gid: c.GID, Groups: c.Groups, Table: perm, Resolved: c.Resolved, Opened: c.Opened,
+	}, nil
 }
 
-// put lets the owner write a row whatever its mode, as open(2) does for the file that it has just made.
-func (m *modeCheck) put(c *command.KVPut) error {
-	dir, row, err := m.entry(c.Key)
-	switch {
-	case err != nil:
-		return err
-	case row == nil:
-		return m.create(c.Key, dir)
-	case m.who.Owns(*row) || m.who.May(*row, dc.MayWrite):
-		c.MustExist = c.MustExist || !m.who.May(dir, dc.MayWrite) // it may be removed before the put is applied
-		return nil
-	case c.Exclusive || c.How == command.KVHow_KV_HOW_TOUCH: // these change no row that is there
-		c.Release = false
-		return m.create(c.Key, dir)
-	}
-	return m.who.Refuse(m.op, string(c.Key), *row, dc.MayWrite)
-}
-
-func (m *modeCheck) create(key []byte, dir dc.Perm) error {
-	if m.who.May(dir, dc.MayWrite) {
-		return nil
-	}
-	return dc.Errorf(dc.Denied, m.op, string(key), "uid %d may not write its directory (%s)", m.who.UID, dir)
-}
-
-// replace checks that the caller may remove what is at a key, and put something there.
-func (m *modeCheck) replace(key []byte, dir dc.Perm, entry *dc.Perm) error {
-	if entry == nil {
-		return m.create(key, dir)
-	}
-	return m.who.CheckRemove(m.op, string(key), dir, *entry)
-}
-
-func (m *modeCheck) remove(key []byte) error {
-	dir, entry, err := m.entry(key)
+// checkModes runs check on the leader's present rows of a table, for an untrusted caller.
+func (s *Service) checkModes(
+	ctx context.Context, op string, h *dcpb.Header, table uint64,
+	check func(kv.Rows, *kv.Table, *command.KVCaller) error,
+) error {
+	r, _, err := s.admit(op, h)
 	if err != nil {
 		return err
 	}
-	return m.replace(key, dir, entry)
-}
-
-// moveAway checks the source of a rename. A directory that gets another parent must itself be writable.
-func (m *modeCheck) moveAway(c *command.KVRename) error {
-	if err := m.remove(c.From); err != nil || kv.SameDir(c.From, c.To) || !kv.Row(m.rows, m.id, c.From).GetDir() {
-		return err
-	}
-	_, entry, err := m.entry(c.From)
-	if err == nil && !m.who.May(*entry, dc.MayWrite) {
-		err = m.who.Refuse(m.op, string(c.From), *entry, dc.MayWrite)
-	}
-	return err
-}
-
-func (m *modeCheck) setAttr(c *command.KVSetAttr) error {
-	_, entry, err := m.entry(c.Key)
+	who, err := s.caller(ctx, h, table, nil)
 	if err != nil {
 		return err
 	}
-	if entry == nil {
-		return dc.Errorf(dc.NotFound, m.op, string(c.Key), "")
-	}
-	// To set its time, a directory that nobody made is given the owner and mode that it has been showing.
-	complete := c.Mode != nil && c.Uid != nil && c.Gid != nil
-	if !complete || *entry != (dc.Perm{UID: *c.Uid, GID: *c.Gid, Mode: *c.Mode}) {
-		if _, err := m.who.ChangePerm(*entry, c.Mode, c.Uid, c.Gid); err != nil {
-			return dc.Wrap(err, m.op, string(c.Key))
-		}
-	}
-	if r := kv.Row(m.rows, m.id, c.Key); r.Dir && (r.Created == 0 || r.Emptied) && !complete {
-		return dc.Errorf(dc.NotOwner, m.op, string(c.Key), "a directory that nobody made needs an owner and a mode")
-	}
-	if m.who.Owns(*entry) || m.who.May(*entry, dc.MayWrite) {
-		return nil
-	}
-	return m.who.Refuse(m.op, string(c.Key), *entry, dc.MayWrite)
+	return r.Local(withTable(op, table, func(rows kv.Rows, t *kv.Table) error { return check(rows, t, who) }))
 }
 
-// checkChange checks the command of an untrusted caller. Transactions and loads are checked as they are applied,
-// batches by blankRefused, and the commands about a whole table by the guard.
+// checkChange checks an untrusted caller's change of a row now, unless it carries its caller. Transactions and loads
+// are checked as they are applied, batches by blankRefused, and the commands about a whole table by the guard.
 func (s *Service) checkChange(ctx context.Context, name string, h *dcpb.Header, op proto.Message) error {
-	in := func(table uint64, check func(*modeCheck) error) error {
-		return s.checkModes(ctx, name, h, table, check)
+	var change interface {
+		GetTable() uint64
+		GetCaller() *command.KVCaller
 	}
+	var across *command.KVRename
 	switch c := op.(type) {
 	case *command.KVPut:
-		return in(c.Table, func(m *modeCheck) error { return m.put(c) })
+		change = c
 	case *command.KVRemove:
-		return in(c.Table, func(m *modeCheck) error { return m.remove(c.Key) })
+		change = c
 	case *command.KVMkdir:
-		return in(c.Table, func(m *modeCheck) error {
-			dir, _, err := m.entry(c.Key)
-			return cmp.Or(err, m.create(c.Key, dir))
-		})
+		change = c
 	case *command.KVSetAttr:
-		return in(c.Table, func(m *modeCheck) error { return m.setAttr(c) })
+		change = c
 	case *command.KVRename:
-		return in(c.Table, func(m *modeCheck) error { return cmp.Or(m.moveAway(c), m.remove(c.To)) })
+		change = c
 	case *command.KVLend:
-		r := c.Rename
-		if err := kv.CheckKey(name, r.To); err != nil {
-			return err
-		}
-		dir, entry, err := s.cfg.Reach(ctx, rpc.Principal(h), r.Table, string(r.To))
-		if err != nil {
-			return err
-		}
-		return in(r.Table, func(m *modeCheck) error { return cmp.Or(m.moveAway(r), m.replace(r.To, dir, entry)) })
+		change, across = c.Rename, c.Rename
 	}
-	return nil
+	if change == nil || change.GetCaller() != nil {
+		return nil
+	}
+	err := s.checkModes(ctx, name, h, change.GetTable(), func(rows kv.Rows, t *kv.Table, who *command.KVCaller) error {
+		return t.CheckChange(name, rows, who, op)
+	})
+	if err != nil || across == nil {
+		return err
+	}
+	return s.checkTarget(ctx, name, rpc.Principal(h), across)
+}
+
+// checkTarget checks the new name of a rename, which another group has.
+func (s *Service) checkTarget(ctx context.Context, op string, who dc.Principal, c *command.KVRename) error {
+	if err := kv.CheckKey(op, c.To); err != nil {
+		return err
+	}
+	dir, entry, err := s.cfg.Reach(ctx, who, c.Table, string(c.To))
+	if err != nil {
+		return err
+	}
+	return who.CheckReplace(op, string(c.To), dir, entry)
 }
 
 // proposeFor replicates a client's command under the id of its request, if the modes allow it.
@@ -246,15 +185,25 @@ func (s *Service) proposeFor(
 	return res, err
 }
 
-// blankRefused takes the keys from the puts of a batch that an untrusted caller may not make. The machine then refuses
-// them, and the client sends each again alone, to hear why.
+// leaveRefusal takes the results of step. A change that may not hold up readers goes on without, and is refused by its
+// own check: if it is a repeated request, it must get its stored result.
+func leaveRefusal(done func(), err error) (func(), error) {
+	if errors.Is(err, dc.Denied) {
+		return func() {}, nil
+	}
+	return done, err
+}
+
+// blankRefused takes the keys from the puts of a batch that an untrusted caller may not make, so that they hold up no
+// readers. The machine then refuses them, and the client sends each again alone, to hear why.
 func (s *Service) blankRefused(ctx context.Context, r *dcpb.KVPutsRequest) error {
-	if !untrusted(r.Header) {
+	const op = "kv.put"
+	if !untrusted(r.Header) || r.Puts.Caller != nil && len(r.Replacements) == 0 {
 		return nil
 	}
-	return s.checkModes(ctx, "kv.put", r.Header, r.Puts.Table, func(m *modeCheck) error {
+	return s.checkModes(ctx, op, r.Header, r.Puts.Table, func(rows kv.Rows, t *kv.Table, who *command.KVCaller) error {
 		for i, c := range r.Puts.Puts {
-			if m.put(c) != nil {
+			if t.CheckChange(op, rows, who, c) != nil {
 				r.Puts.Puts[i] = &command.KVPut{Owner: c.Owner}
 			}
 		}

@@ -215,11 +215,14 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 			return nil, err
 		}
 	}
-	done, err := s.step(ctx, r.Header, c, r.Replacement)
+	done, err := leaveRefusal(s.step(ctx, r.Header, c, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+	if c.Caller, err = s.changerOf(ctx, r.Header, r.Table, r.TablePerm); err != nil {
+		return nil, err
+	}
 	return s.change(ctx, "kv.put", r.Header, c)
 }
 
@@ -253,6 +256,11 @@ func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVR
 		}
 		s.limitToFormat(c)
 	}
+	who, err := s.changerOf(ctx, r.Header, r.Puts.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
+	r.Puts.Caller = who
 	if err := s.blankRefused(ctx, r); err != nil {
 		return nil, err
 	}
@@ -265,7 +273,11 @@ func (s *Service) Remove(ctx context.Context, r *dcpb.KVRemoveRequest) (*dcpb.KV
 	if err := cmp.Or(kv.CheckKey("kv.remove", r.Key), s.checkCondition(r.IfRevision)); err != nil {
 		return nil, err
 	}
-	c := &command.KVRemove{Table: r.Table, Key: r.Key, Dir: r.Dir, IfRevision: r.IfRevision}
+	who, err := s.changerOf(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
+	c := &command.KVRemove{Table: r.Table, Key: r.Key, Dir: r.Dir, IfRevision: r.IfRevision, Caller: who}
 	c.Remover = s.removerOf(r.Header, r.Table, r.Remover)
 	reply, err := s.change(ctx, "kv.remove", r.Header, c)
 	if c.Remover != 0 && dc.KindOf(err) == dc.NoSpace { // on a full disk, removing must free space
@@ -277,12 +289,21 @@ func (s *Service) Remove(ctx context.Context, r *dcpb.KVRemoveRequest) (*dcpb.KV
 
 // Mkdir makes a directory of a table.
 func (s *Service) Mkdir(ctx context.Context, r *dcpb.KVMkdirRequest) (*dcpb.KVChangeReply, error) {
-	return s.change(ctx, "kv.mkdir", r.Header, &command.KVMkdir{Table: r.Table, Key: r.Key, Owner: owner(rpc.Principal(r.Header), r.Mode)})
+	who, err := s.changerOf(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
+	c := &command.KVMkdir{Table: r.Table, Key: r.Key, Owner: owner(rpc.Principal(r.Header), r.Mode), Caller: who}
+	return s.change(ctx, "kv.mkdir", r.Header, c)
 }
 
 // Rename moves a row.
 func (s *Service) Rename(ctx context.Context, r *dcpb.KVRenameRequest) (*dcpb.KVChangeReply, error) {
-	c := &command.KVRename{Table: r.Table, From: r.From, To: r.To, NoReplace: r.NoReplace}
+	who, err := s.changerOf(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
+	c := &command.KVRename{Table: r.Table, From: r.From, To: r.To, NoReplace: r.NoReplace, Caller: who}
 	if r.Target != 0 {
 		return &dcpb.KVChangeReply{}, s.renameAcross(ctx, r.Header, &command.KVLend{Rename: c, Target: r.Target})
 	}
@@ -296,8 +317,13 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 			return nil, err
 		}
 	}
+	who, err := s.changerOf(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	return s.change(ctx, "kv.setattr", r.Header, &command.KVSetAttr{
 		Table: r.Table, Key: r.Key, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, MtimeMs: r.MtimeMs, TtlMs: r.TtlMs,
+		Caller: who,
 	})
 }
 
@@ -311,7 +337,7 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 	if err != nil {
 		return nil, err
 	}
-	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)}
+	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: bulkOwner(r.Header)}
 	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, perm), c); err != nil {
 		return nil, err
 	}

@@ -9,7 +9,6 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/replace"
-	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -18,7 +17,7 @@ import (
 // Txns runs transactions in order, in one command or on one linearizable view. It may run only the first ones.
 func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command.KVResult, err error) {
 	const op = "kv.txn"
-	rep, who, err := s.admit(op, r.Header)
+	rep, _, err := s.admit(op, r.Header)
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +31,7 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 	if err != nil {
 		return nil, err
 	}
-	c := &command.KVTxns{Table: r.Table, Txns: r.Txns, Owner: owner(who, 0o644), Caller: callerOf(r.Header, perm)}
+	c := &command.KVTxns{Table: r.Table, Txns: r.Txns, Owner: bulkOwner(r.Header), Caller: callerOf(r.Header, perm)}
 	if len(r.Txns) > 1 && !r.ReadOnly {
 		s.paceBulk(ctx, rep.Group(), r.Table)
 	}
@@ -73,7 +72,7 @@ func readByTxns(c *command.KVTxns) func(replace.Key) bool {
 func txnCommand(r *dcpb.KVTxnRequest) *command.KVTxn {
 	c := &command.KVTxn{
 		Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise),
-		Owner: owner(rpc.Principal(r.Header), 0o644),
+		Owner: bulkOwner(r.Header),
 	}
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.KVCondition{

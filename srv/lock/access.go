@@ -13,8 +13,8 @@ import (
 	"missingos/storage/machine/lock"
 )
 
-// Permission checks of requests that change something. The kernel has checked those that come from a system call on the
-// file itself; transactions and settings come through control files, and are checked here or as they are applied.
+// Permission checks of transactions and settings, which come through control files. They are checked here, or as they
+// are applied. modes.go has the checks of system calls.
 
 // rootOnly guards what concerns the whole store.
 func (s *Service) rootOnly(op string, h *dcpb.Header) error {

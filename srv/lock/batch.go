@@ -30,10 +30,8 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 			return nil, err
 		}
 	}
-	if untrusted(r.Header) {
-		if err := t.blankRefused(p, r.Batch.Changes); err != nil {
-			return nil, err
-		}
+	if err := s.authorizeBatch(t, r); err != nil {
+		return nil, err
 	}
 	defer s.stepAll(r)()
 	return t.do(ctx, rpc.RequestID(r.Header), r.Batch)

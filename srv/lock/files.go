@@ -147,7 +147,7 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 
 // Create makes a file or directory.
 func (s *Service) Create(ctx context.Context, r *dcpb.LockCreateRequest) (*dcpb.LockChangeReply, error) {
-	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
+	done, err := leaveRefusal(s.step(ctx, r.Header, r.Path, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +170,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 			return nil, err
 		}
 	}
-	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
+	done, err := leaveRefusal(s.step(ctx, r.Header, r.Path, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +219,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 	if err != nil {
 		return nil, err
 	}
-	c := txnCommand(p, r)
+	c := s.txnCommand(p, r)
 	done, err := s.awaitWriters(ctx, r.Header, readByTxn(c))
 	if err != nil {
 		return nil, err

@@ -48,6 +48,7 @@ func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now()}
 	c.svc = lock.New(lock.Config{
 		Batches: refusedWhile(&c.oldNode), LeanHistory: refusedWhile(&c.oldNode), Format012: refusedWhile(&c.oldNode),
+		Format013: refusedWhile(&c.oldNode),
 	})
 	kind := c.svc.Kind()
 	kind.Register(c.local)

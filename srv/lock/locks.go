@@ -45,7 +45,7 @@ func (s *Service) Acquire(ctx context.Context, r *dcpb.LockAcquireRequest) (*dcp
 	c := &command.LockAcquire{
 		Path: r.Path, Session: r.Session, Owner: r.Owner, Exclusive: r.Exclusive, Wait: r.Wait, Node: uint64(p.Node), Pid: p.PID, Command: p.Command,
 	}
-	if err := t.checkChange("lock.acquire", r.Header, c); err != nil {
+	if err := s.authorize(t, "lock.acquire", r.Header, c); err != nil {
 		return nil, err
 	}
 	res, err := t.do(ctx, rpc.RequestID(r.Header), c)
@@ -214,7 +214,8 @@ func (s *Service) Holds(ctx context.Context, r *dcpb.LockHoldsRequest) (*dcpb.Lo
 		var holds []*command.LockHold
 		if r.Path != "" && !r.Waiting {
 			if untrusted(r.Header) {
-				if err := (modeCheck{"lock.locks", rpc.Principal(r.Header), rd}).lock(r.Path); err != nil {
+				taking := &command.LockAcquire{Path: r.Path}
+				if err := lock.CheckChange(rd, "lock.locks", changerOf(r.Header), taking); err != nil {
 					return err
 				}
 			}

@@ -1,9 +1,8 @@
 package lock
 
 import (
-	"cmp"
 	"context"
-	"path"
+	"errors"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -13,8 +12,8 @@ import (
 	"missingos/storage/machine/lock"
 )
 
-// The checks that a kernel makes of system calls, for callers whose kernel is not trusted to have made them. A change
-// is checked in the leader's state just before it is proposed. Reads are checked in their views, by checkView.
+// The modes of files in system calls. A change carries its caller, and is checked as it is applied. For a caller whose
+// kernel is not trusted, a read is checked too, by checkView.
 
 // untrusted tells whether the service checks the modes for a request.
 func untrusted(h *dcpb.Header) bool {
@@ -22,160 +21,90 @@ func untrusted(h *dcpb.Header) bool {
 	return via.GetWorker() || via.GetUnchecked()
 }
 
-// A modeCheck judges the changes of one caller in one state.
-type modeCheck struct {
-	op  string
-	who dc.Principal
-	rd  storage.Reader
-}
-
-// checkChange checks a command if its caller is untrusted. The guard checks the locks of rows.
-func (t *term) checkChange(name string, h *dcpb.Header, op any) error {
-	if !untrusted(h) {
+// changerOf returns whom the changes of a request are checked for; nil if a trusted kernel has the last word.
+func changerOf(h *dcpb.Header) *command.LockCaller {
+	c, checked := rpc.Principal(h).Changer()
+	if !checked {
 		return nil
 	}
-	who := rpc.Principal(h)
-	if c, ok := op.(*command.LockCreate); ok && c.Session != 0 {
-		if err := t.own(name, who, c.Session); err != nil {
+	return &command.LockCaller{Uid: c.UID, Gid: c.GID, Groups: c.Groups, Resolved: c.Resolved, Opened: c.Opened}
+}
+
+// authorize has a change checked as it is applied. While a replica may run 0.12, it checks an untrusted caller now
+// instead. The guard checks the locks of rows.
+func (s *Service) authorize(t *term, name string, h *dcpb.Header, op any) error {
+	if c, ok := op.(*command.LockCreate); ok && c.Session != 0 && untrusted(h) {
+		if err := t.own(name, rpc.Principal(h), c.Session); err != nil {
 			return err
 		}
 	}
-	return t.replica.Local(func(rd storage.Reader) error {
-		switch m := (modeCheck{name, who, rd}); c := op.(type) {
-		case *command.LockCreate:
-			if c.Session != 0 && !c.Exclusive { // it may be to keep an ephemeral file that is there
-				return m.open(c.Path)
-			}
-			dir, _, err := m.entry(c.Path)
-			return cmp.Or(err, m.create(c.Path, dir))
-		case *command.LockAcquire:
-			return m.lock(c.Path)
-		case *command.LockPut:
-			return m.put(c)
-		case *command.LockRemove:
-			return m.replace(c.Path)
-		case *command.LockRename:
-			return m.rename(c)
-		case *command.LockSetAttr:
-			return m.setAttr(c)
-		}
-		return nil
-	})
-}
-
-// blankRefused empties the changes of a batch that an untrusted caller may not make. The machine then refuses them, and
-// the client sends each again alone, to hear why. The guard has emptied the acquisitions of rows' locks.
-func (t *term) blankRefused(who dc.Principal, changes []*command.LockChange) error {
-	return t.replica.Local(func(rd storage.Reader) error {
-		m := modeCheck{"lock.batch", who, rd}
-		for i, c := range changes {
-			if c.Put != nil && m.put(c.Put) != nil || c.Acquire != nil && m.lock(c.Acquire.Path) != nil {
-				changes[i] = &command.LockChange{}
-			}
-		}
-		return nil
-	})
-}
-
-// entry checks that the caller can get to a path, and returns its directory and its file. The file may be nil, and the
-// root has no directory.
-func (m modeCheck) entry(name string) (dir, file *command.LockFile, err error) {
-	if err := lock.CheckPath(m.op, name); err != nil {
-		return nil, nil, err
+	if s.cfg.Format013.Check() != nil {
+		return t.checkChange(name, h, op)
 	}
-	for parent := range lock.Parents(name) {
-		switch dir = lock.Stat(m.rd, parent); {
-		case dir == nil:
-			return nil, nil, dc.Errorf(dc.NotFound, m.op, name, "there is no directory %s", parent)
-		case !dir.Dir:
-			return nil, nil, dc.Errorf(dc.NotDir, m.op, name, "%s is a file", parent)
-		}
-		if err := lock.Require(m.op, m.who, parent, dir, dc.MaySearch); err != nil {
-			return nil, nil, err
-		}
-	}
-	return dir, lock.Stat(m.rd, name), nil
-}
-
-func (m modeCheck) create(name string, dir *command.LockFile) error {
-	parent, _ := path.Split(name)
-	return lock.Require(m.op, m.who, parent, dir, dc.MayWrite)
-}
-
-// open checks that the caller could open a file for reading or for writing, or make it.
-func (m modeCheck) open(name string) error {
-	if _, f, err := m.entry(name); err != nil || f != nil && m.who.May(lock.Perm(f), dc.MayRead) {
-		return err
-	}
-	return m.write(name)
-}
-
-func (m modeCheck) lock(name string) error {
-	if dc.IsRowLock(name) {
-		return nil
-	}
-	return m.open(name)
-}
-
-// put keeps c from making a file that is removed before c is applied, unless the caller may make it.
-func (m modeCheck) put(c *command.LockPut) error {
-	if err := m.write(c.Path); err != nil || c.MustExist {
-		return err
-	}
-	dir, _, err := m.entry(c.Path)
-	c.MustExist = m.create(c.Path, dir) != nil
-	return err
-}
-
-// write lets the owner write a file whatever its mode, as open(2) does for the file that it has just made.
-func (m modeCheck) write(name string) error {
-	switch dir, f, err := m.entry(name); {
-	case err != nil:
-		return err
-	case f == nil:
-		return m.create(name, dir)
-	case m.who.Owns(lock.Perm(f)):
-		return nil
-	default:
-		return lock.Require(m.op, m.who, name, f, dc.MayWrite)
-	}
-}
-
-// replace checks that the caller may remove what is at a path, and put something there.
-func (m modeCheck) replace(name string) error {
-	switch dir, f, err := m.entry(name); {
-	case err != nil || dir == nil: // the machine does not remove the root
-		return err
-	case f == nil:
-		return m.create(name, dir)
-	default:
-		return m.who.CheckRemove(m.op, "/dc/lock/"+name, lock.Perm(dir), lock.Perm(f))
-	}
-}
-
-// rename also checks that a directory which gets another parent is itself writable.
-func (m modeCheck) rename(c *command.LockRename) error {
-	if err := cmp.Or(m.replace(c.From), m.replace(c.To)); err != nil {
-		return err
-	}
-	if f := lock.Stat(m.rd, c.From); f.GetDir() && path.Dir(c.From) != path.Dir(c.To) {
-		return lock.Require(m.op, m.who, c.From, f, dc.MayWrite)
+	switch who := changerOf(h); c := op.(type) {
+	case *command.LockCreate:
+		c.CheckedFor = who
+	case *command.LockAcquire:
+		c.CheckedFor = who
+	case *command.LockPut:
+		c.CheckedFor = who
+	case *command.LockRemove:
+		c.CheckedFor = who
+	case *command.LockRename:
+		c.CheckedFor = who
+	case *command.LockSetAttr:
+		c.CheckedFor = who
 	}
 	return nil
 }
 
-func (m modeCheck) setAttr(c *command.LockSetAttr) error {
-	_, f, err := m.entry(c.Path)
-	if err != nil {
-		return err
+// checkChange checks a change in the leader's present state, if its caller is untrusted.
+func (t *term) checkChange(name string, h *dcpb.Header, op any) error {
+	if !untrusted(h) {
+		return nil
 	}
-	if f == nil {
-		return dc.Errorf(dc.NotFound, m.op, c.Path, "")
+	return t.replica.Local(func(rd storage.Reader) error { return checkEarly(rd, name, changerOf(h), op) })
+}
+
+// checkEarly is lock.CheckChange before the change is proposed. It keeps a put from making a file that is removed
+// meanwhile, unless the caller may make it.
+func checkEarly(rd storage.Reader, name string, who *command.LockCaller, op any) error {
+	if c, ok := op.(*command.LockPut); ok && !c.MustExist {
+		c.MustExist = lock.CheckChange(rd, name, who, &command.LockCreate{Path: c.Path}) != nil
 	}
-	if _, err := m.who.ChangePerm(lock.Perm(f), c.Mode, c.Uid, c.Gid); err != nil {
-		return dc.Wrap(err, m.op, c.Path)
+	return lock.CheckChange(rd, name, who, op)
+}
+
+// authorizeBatch is authorize for a batch. It empties the changes that an untrusted caller may not make now, so that
+// they hold up no readers. The machine then refuses them, and the client sends each again alone, to hear why. The guard
+// has emptied the acquisitions of rows' locks.
+func (s *Service) authorizeBatch(t *term, r *dcpb.LockBatchRequest) error {
+	const op = "lock.batch"
+	who := changerOf(r.Header)
+	if r.Batch.CheckedFor = who; s.cfg.Format013.Check() != nil {
+		r.Batch.CheckedFor = nil
 	}
-	return m.write(c.Path)
+	if !untrusted(r.Header) || r.Batch.CheckedFor != nil && len(r.Replacements) == 0 {
+		return nil
+	}
+	return t.replica.Local(func(rd storage.Reader) error {
+		for i, c := range r.Batch.Changes {
+			if c.Put != nil && checkEarly(rd, op, who, c.Put) != nil ||
+				c.Acquire != nil && checkEarly(rd, op, who, c.Acquire) != nil {
+				r.Batch.Changes[i] = &command.LockChange{}
+			}
+		}
+		return nil
+	})
+}
+
+// leaveRefusal takes the results of step. A change that may not hold up readers goes on without, and is refused by its
+// own check: if it is a repeated request, it must get its stored result.
+func leaveRefusal(done func(), err error) (func(), error) {
+	if errors.Is(err, dc.Denied) {
+		return func() {}, nil
+	}
+	return done, err
 }
 
 // checkRow checks that who could open the row that a lock is on, or make it.

@@ -31,6 +31,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Format013 says the same of 0.13.
+	Format013 dc.Gate
 
 	// These are needed for the rows of Guard. client.Meta and client.KV have the two functions, for the locks of rows.
 	Auth     *cache.Cache
@@ -182,7 +184,7 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op any) (*dcpb.LockChangeReply, error) {
 	t, _, err := s.admit(name, h)
 	if err == nil {
-		err = t.checkChange(name, h, op)
+		err = s.authorize(t, name, h, op)
 	}
 	if err != nil {
 		return nil, err

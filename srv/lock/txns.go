@@ -28,7 +28,7 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.LockTxnsRequest) (*dcpb.Lock
 	}
 	c, union := &command.LockTxns{}, &command.LockTxn{}
 	for _, request := range r.Txns {
-		x := txnCommand(p, request)
+		x := s.txnCommand(p, request)
 		if x.Refusal = request.Refusal; p.UID != 0 {
 			x.Caller = caller(p)
 		}
@@ -72,8 +72,11 @@ func (s *Service) checkTxns(ctx context.Context, c *guard.Call, r *dcpb.LockTxns
 	return nil
 }
 
-func txnCommand(p dc.Principal, r *dcpb.LockTxnRequest) *command.LockTxn {
+func (s *Service) txnCommand(p dc.Principal, r *dcpb.LockTxnRequest) *command.LockTxn {
 	c := &command.LockTxn{Uid: p.UID, Gid: p.GID, Then: operations(r.Then), Otherwise: operations(r.Otherwise)}
+	if s.cfg.Format013.Check() == nil {
+		c.Umask = p.Umask
+	}
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.LockCondition{
 			Path: x.Path, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value, Fence: x.Fence,

@@ -11,8 +11,9 @@ import (
 
 // Permission checks of the reads that the kernel cannot judge: the past, watches and the list of locks.
 //
-// Two sets of modes count for the past: those of its own time, and today's. A file or directory that was removed counts
-// with the last mode that it had, so that removing a file does not undo a chmod.
+// Three sets of modes count for the past: those of its own time, those that the same files have today (lock.Follow),
+// and those of whatever has their paths today. A file or directory that was removed counts with the last mode that it
+// had, so that removing a file does not undo a chmod.
 
 // modes looks up the modes of files at one time, and remembers those of directories.
 type modes struct {
@@ -29,6 +30,32 @@ func modesToday(rd storage.Reader) *modes {
 
 func modesAt(rd storage.Reader, rev uint64) *modes {
 	return &modes{find: func(path string) *command.LockFile { return lock.At(rd, path, dc.Revision(rev)) }}
+}
+
+// since returns the modes that the directories of m, which are those of a revision, have today.
+func (m *modes) since(rd storage.Reader, rev uint64) *modes {
+	return &modes{find: func(path string) (f *command.LockFile) {
+		if f = m.dir(path); f != nil {
+			_, f = lock.Follow(rd, path, f, rev)
+		}
+		return f
+	}}
+}
+
+// openLater checks that who has the rights to f, which was at path at a revision, wherever that file is now. m has
+// today's modes.
+func (m *modes) openLater(
+	rd storage.Reader, op string, who dc.Principal, path string, f *command.LockFile, rev uint64, want dc.Right,
+) error {
+	if f == nil || want == 0 {
+		return nil
+	}
+	now, f := lock.Follow(rd, path, f, rev)
+	if now != path && m.reach(op, who, now, now) != nil {
+		return dc.Errorf(dc.Denied, op, "/dc/lock/"+path,
+			"it was moved to a directory that uid %d may not search", who.UID)
+	}
+	return lock.Require(op, who, path, f, want)
 }
 
 // dir returns the directory at path; nil if there is none.
@@ -83,10 +110,14 @@ func checkView(rd storage.Reader, op string, who dc.Principal, path string, at u
 	if who.UID == 0 {
 		return nil
 	}
-	if err := modesToday(rd).open(op, who, path, path, want); err != nil || at == 0 {
+	today, then := modesToday(rd), modesAt(rd, at)
+	if err := today.open(op, who, path, path, want); err != nil || at == 0 {
 		return err
 	}
-	return modesAt(rd, at).open(op, who, path, path, want)
+	if err := cmp.Or(then.open(op, who, path, path, want), then.since(rd, at).reach(op, who, path, path)); err != nil {
+		return err
+	}
+	return today.openLater(rd, op, who, path, then.find(path), at, want)
 }
 
 // visibleHolds leaves out the locks on files that who cannot find by listing directories, or may not read.
@@ -177,11 +208,12 @@ func (w *watch) permittedEvents(
 			break
 		}
 	}
+	later := after.since(rd, rev.Revision)
 	for _, ev := range rev.Events {
-		if !w.concerns(ev.Path) || w.hides(ev.Path, today, before, after) {
+		if !w.concerns(ev.Path) || w.hides(ev.Path, today, before, after, later) {
 			continue
 		}
-		if ev = w.readable(ev, today.find(ev.Path)); ev != nil {
+		if ev = w.readable(rd, today, ev, rev.Revision); ev != nil {
 			events = append(events, ev)
 		}
 	}
@@ -201,14 +233,16 @@ func (w *watch) hides(path string, times ...*modes) bool {
 
 // readable returns what the watcher may see of an event whose path it may know; nil for nothing. Puts and locks take
 // the right to read the file. Other events tell no more than a listing does, once the former value is left out.
-func (w *watch) readable(ev *command.LockEvent, today *command.LockFile) *command.LockEvent {
-	may := func(f *command.LockFile) bool {
-		return f == nil || f.Absent || f.Dir || w.who.May(lock.Perm(f), dc.MayRead)
+func (w *watch) readable(rd storage.Reader, today *modes, ev *command.LockEvent, rev uint64) *command.LockEvent {
+	public := func(f *command.LockFile) bool { return f == nil || f.Absent || f.Dir }
+	may := func(f *command.LockFile) bool { return public(f) || w.who.May(lock.Perm(f), dc.MayRead) }
+	stillMay := func(f *command.LockFile, rev uint64) bool {
+		return public(f) || may(f) && today.openLater(rd, opWatch, w.who, ev.Path, f, rev, dc.MayRead) == nil
 	}
-	switch {
-	case may(today) && may(ev.File) && may(ev.Before):
+	switch after := may(today.find(ev.Path)) && stillMay(ev.File, rev); {
+	case after && stillMay(ev.Before, rev-1):
 		return ev
-	case ev.Hold != nil, ev.Kind == command.LockEvent_KIND_PUT && !(may(today) && may(ev.File)):
+	case ev.Hold != nil, ev.Kind == command.LockEvent_KIND_PUT && !after:
 		return nil
 	}
 	return &command.LockEvent{Kind: ev.Kind, Path: ev.Path, File: ev.File}

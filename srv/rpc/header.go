@@ -9,7 +9,7 @@ import (
 func PrincipalHeader(p dc.Principal) *dcpb.Principal {
 	return &dcpb.Principal{
 		Uid: p.UID, Gid: p.GID, Groups: p.Groups, Node: uint64(p.Node), Pid: p.PID, Command: p.Command, Job: p.Job,
-		Via: delegationMessage(p.Via),
+		Via: delegationMessage(p.Via), Umask: p.Umask, ByPath: p.ByPath, KernelGroups: p.KernelGroups,
 	}
 }
 
@@ -21,6 +21,7 @@ func PrincipalFrom(p *dcpb.Principal) dc.Principal {
 	return dc.Principal{
 		UID: p.GetUid(), GID: p.GetGid(), Groups: p.GetGroups(), Node: dc.NodeID(p.GetNode()),
 		PID: p.GetPid(), Command: p.GetCommand(), Job: p.GetJob(), Via: delegationFrom(p.GetVia()),
+		Umask: p.GetUmask(), ByPath: p.GetByPath(), KernelGroups: p.GetKernelGroups(),
 	}
 }
 

@@ -926,11 +926,14 @@ func (x *KVOwner) GetMode() uint32 {
 
 // KVCaller is whose permissions a command is checked against as it is applied; absent: it is not checked. Since 0.12.0.
 type KVCaller struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
-	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
-	Table         *KVOwner               `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"` // the owner and mode of the table, from its descriptor
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Uid    uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid    uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
+	Groups []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Table  *KVOwner               `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"` // the owner and mode of the table, from its descriptor
+	// Format 0.13.
+	Resolved      bool `protobuf:"varint,130,opt,name=resolved,proto3" json:"resolved,omitempty"` // a trusted kernel has followed the path, so only the last directory is checked
+	Opened        bool `protobuf:"varint,131,opt,name=opened,proto3" json:"opened,omitempty"`     // the change may come through a descriptor, so an owner may write whatever the mode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -993,6 +996,20 @@ func (x *KVCaller) GetTable() *KVOwner {
 	return nil
 }
 
+func (x *KVCaller) GetResolved() bool {
+	if x != nil {
+		return x.Resolved
+	}
+	return false
+}
+
+func (x *KVCaller) GetOpened() bool {
+	if x != nil {
+		return x.Opened
+	}
+	return false
+}
+
 type KVPut struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Table      uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -1007,9 +1024,10 @@ type KVPut struct {
 	IfRevision uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // 0: any; else the row's value must be of this revision. Format 0.12.
 	Undo       bool                   `protobuf:"varint,70,opt,name=undo,proto3" json:"undo,omitempty"`                               // it puts back the value that a failed replacement has replaced, and may exceed the quota
 	// The rest is of format 0.13.
-	Temporary     bool `protobuf:"varint,130,opt,name=temporary,proto3" json:"temporary,omitempty"` // see KVRow
-	Reserve       bool `protobuf:"varint,131,opt,name=reserve,proto3" json:"reserve,omitempty"`     // a row that is left half-written keeps its unique values until a release
-	Release       bool `protobuf:"varint,132,opt,name=release,proto3" json:"release,omitempty"`     // with KV_HOW_TOUCH: ends that reservation
+	Temporary     bool      `protobuf:"varint,130,opt,name=temporary,proto3" json:"temporary,omitempty"` // see KVRow
+	Reserve       bool      `protobuf:"varint,131,opt,name=reserve,proto3" json:"reserve,omitempty"`     // a row that is left half-written keeps its unique values until a release
+	Release       bool      `protobuf:"varint,132,opt,name=release,proto3" json:"release,omitempty"`     // with KV_HOW_TOUCH: ends that reservation
+	Caller        *KVCaller `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1142,11 +1160,19 @@ func (x *KVPut) GetRelease() bool {
 	return false
 }
 
+func (x *KVPut) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 // KVPuts is puts that have nothing to do with each other. Each has a revision of its own, and one that is refused does not stop the rest.
 type KVPuts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
-	Puts          []*KVPut               `protobuf:"bytes,2,rep,name=puts,proto3" json:"puts,omitempty"` // their own table is not looked at
+	Puts          []*KVPut               `protobuf:"bytes,2,rep,name=puts,proto3" json:"puts,omitempty"`       // their own table and caller are ignored
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1195,6 +1221,13 @@ func (x *KVPuts) GetPuts() []*KVPut {
 	return nil
 }
 
+func (x *KVPuts) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 type KVRemove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -1202,6 +1235,7 @@ type KVRemove struct {
 	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`                                  // an empty directory, not a row
 	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // as in KVPut
 	Remover       uint64                 `protobuf:"fixed64,130,opt,name=remover,proto3" json:"remover,omitempty"`                       // if not 0, a table with a trash keeps the row as a KVRemoved; format 0.13
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"`                           // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1269,6 +1303,13 @@ func (x *KVRemove) GetRemover() uint64 {
 		return x.Remover
 	}
 	return 0
+}
+
+func (x *KVRemove) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
 }
 
 // KVRemoved is a row or directory that is put back if its remover also removes the table.
@@ -1382,6 +1423,7 @@ type KVMkdir struct {
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Owner         *KVOwner               `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1437,6 +1479,13 @@ func (x *KVMkdir) GetOwner() *KVOwner {
 	return nil
 }
 
+func (x *KVMkdir) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 // KVRename moves one row, replacing another unless told not to.
 type KVRename struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1444,6 +1493,7 @@ type KVRename struct {
 	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To            []byte                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	NoReplace     bool                   `protobuf:"varint,4,opt,name=no_replace,json=noReplace,proto3" json:"no_replace,omitempty"`
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1506,6 +1556,13 @@ func (x *KVRename) GetNoReplace() bool {
 	return false
 }
 
+func (x *KVRename) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 type KVSetAttr struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -1515,6 +1572,7 @@ type KVSetAttr struct {
 	Gid           *uint32                `protobuf:"varint,5,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	MtimeMs       *int64                 `protobuf:"varint,6,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
 	TtlMs         *int64                 `protobuf:"varint,7,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"` // since 0.3.0; how long the row lives from now on; 0: for ever
+	Caller        *KVCaller              `protobuf:"bytes,133,opt,name=caller,proto3" json:"caller,omitempty"`                 // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1596,6 +1654,13 @@ func (x *KVSetAttr) GetTtlMs() int64 {
 		return *x.TtlMs
 	}
 	return 0
+}
+
+func (x *KVSetAttr) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
 }
 
 // KVSetTable changes the settings that are present.
@@ -5075,12 +5140,14 @@ const file_kv_proto_rawDesc = "" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\rR\x04mode\"t\n" +
+	"\x04mode\x18\x03 \x01(\rR\x04mode\"\xaa\x01\n" +
 	"\bKVCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12,\n" +
-	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\x97\x03\n" +
+	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\x12\x1b\n" +
+	"\bresolved\x18\x82\x01 \x01(\bR\bresolved\x12\x17\n" +
+	"\x06opened\x18\x83\x01 \x01(\bR\x06opened\"\xc9\x03\n" +
 	"\x05KVPut\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12&\n" +
@@ -5098,33 +5165,38 @@ const file_kv_proto_rawDesc = "" +
 	"\x04undo\x18F \x01(\bR\x04undo\x12\x1d\n" +
 	"\ttemporary\x18\x82\x01 \x01(\bR\ttemporary\x12\x19\n" +
 	"\areserve\x18\x83\x01 \x01(\bR\areserve\x12\x19\n" +
-	"\arelease\x18\x84\x01 \x01(\bR\arelease\"H\n" +
+	"\arelease\x18\x84\x01 \x01(\bR\arelease\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"z\n" +
 	"\x06KVPuts\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
-	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"\x80\x01\n" +
+	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\xb2\x01\n" +
 	"\bKVRemove\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x1f\n" +
 	"\vif_revision\x18\f \x01(\x04R\n" +
 	"ifRevision\x12\x19\n" +
-	"\aremover\x18\x82\x01 \x01(\x06R\aremover\"L\n" +
+	"\aremover\x18\x82\x01 \x01(\x06R\aremover\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"L\n" +
 	"\tKVRemoved\x12\x18\n" +
 	"\aremover\x18\x01 \x01(\x06R\aremover\x12\x13\n" +
 	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x10\n" +
 	"\x03row\x18\x03 \x01(\fR\x03row\"%\n" +
 	"\rKVRemovedStep\x12\x14\n" +
-	"\x05table\x18\x01 \x01(\x04R\x05table\"_\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\"\x91\x01\n" +
 	"\aKVMkdir\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12,\n" +
-	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"c\n" +
+	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\x95\x01\n" +
 	"\bKVRename\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\fR\x02to\x12\x1d\n" +
 	"\n" +
-	"no_replace\x18\x04 \x01(\bR\tnoReplace\"\xe7\x01\n" +
+	"no_replace\x18\x04 \x01(\bR\tnoReplace\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\x99\x02\n" +
 	"\tKVSetAttr\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x17\n" +
@@ -5132,7 +5204,8 @@ const file_kv_proto_rawDesc = "" +
 	"\x03uid\x18\x04 \x01(\rH\x01R\x03uid\x88\x01\x01\x12\x15\n" +
 	"\x03gid\x18\x05 \x01(\rH\x02R\x03gid\x88\x01\x01\x12\x1e\n" +
 	"\bmtime_ms\x18\x06 \x01(\x03H\x03R\amtimeMs\x88\x01\x01\x12\x1a\n" +
-	"\x06ttl_ms\x18\a \x01(\x03H\x04R\x05ttlMs\x88\x01\x01B\a\n" +
+	"\x06ttl_ms\x18\a \x01(\x03H\x04R\x05ttlMs\x88\x01\x01\x120\n" +
+	"\x06caller\x18\x85\x01 \x01(\v2\x17.dc.command.v1.KVCallerR\x06callerB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
@@ -5375,7 +5448,7 @@ const file_kv_proto_rawDesc = "" +
 	"\rrefused_table\x18R \x01(\x04R\frefusedTable\x12+\n" +
 	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
 	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
-	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xd5\x02\n" +
+	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xdb\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -5392,7 +5465,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
 	"\aemptied\x18\f \x01(\bR\aemptied\x12\x1c\n" +
 	"\ttemporary\x18\r \x01(\bR\ttemporary\x12\x1c\n" +
-	"\treserving\x18\x0e \x01(\bR\treserving\"\xc3\t\n" +
+	"\treserving\x18\x0e \x01(\bR\treservingJ\x04\b\x0f\x10\x10\"\xc3\t\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -5602,66 +5675,72 @@ var file_kv_proto_depIdxs = []int32{
 	4,  // 35: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
 	0,  // 36: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
 	4,  // 37: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 38: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 39: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	60, // 40: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
-	61, // 41: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
-	16, // 42: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	17, // 43: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	17, // 44: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 45: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 46: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	62, // 47: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	18, // 48: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 49: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 50: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	21, // 51: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 52: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 53: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	14, // 54: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	63, // 55: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
-	61, // 56: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
-	53, // 57: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 58: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	32, // 59: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	34, // 60: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	35, // 61: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	12, // 62: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	37, // 63: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	21, // 64: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	18, // 65: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
-	4,  // 66: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
-	42, // 67: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
-	50, // 68: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
-	50, // 69: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
-	41, // 70: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
-	47, // 71: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
-	35, // 72: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
-	44, // 73: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
-	41, // 74: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
-	62, // 75: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
-	47, // 76: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
-	51, // 77: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	21, // 78: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	51, // 79: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	32, // 80: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	37, // 81: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	39, // 82: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	42, // 83: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
-	47, // 84: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
-	50, // 85: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	20, // 86: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	62, // 87: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	64, // 88: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
-	64, // 89: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
-	63, // 90: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
-	65, // 91: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
-	2,  // 92: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	5,  // 38: dc.command.v1.KVPut.caller:type_name -> dc.command.v1.KVCaller
+	6,  // 39: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	5,  // 40: dc.command.v1.KVPuts.caller:type_name -> dc.command.v1.KVCaller
+	5,  // 41: dc.command.v1.KVRemove.caller:type_name -> dc.command.v1.KVCaller
+	4,  // 42: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 43: dc.command.v1.KVMkdir.caller:type_name -> dc.command.v1.KVCaller
+	5,  // 44: dc.command.v1.KVRename.caller:type_name -> dc.command.v1.KVCaller
+	5,  // 45: dc.command.v1.KVSetAttr.caller:type_name -> dc.command.v1.KVCaller
+	60, // 46: dc.command.v1.KVSetTable.safeguards:type_name -> dc.command.v1.SetSafeguards
+	61, // 47: dc.command.v1.KVSetTable.create_index:type_name -> dc.command.v1.KVIndexSpec
+	16, // 48: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	17, // 49: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	17, // 50: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 51: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 52: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	62, // 53: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	18, // 54: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 55: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 56: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	21, // 57: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 58: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 59: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	14, // 60: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	63, // 61: dc.command.v1.KVTell.safeguards:type_name -> dc.command.v1.Safeguards
+	61, // 62: dc.command.v1.KVTell.indexes:type_name -> dc.command.v1.KVIndexSpec
+	53, // 63: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 64: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	32, // 65: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	34, // 66: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	35, // 67: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	12, // 68: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	37, // 69: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	21, // 70: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	18, // 71: dc.command.v1.KVPart.txn:type_name -> dc.command.v1.KVTxn
+	4,  // 72: dc.command.v1.KVPart.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 73: dc.command.v1.KVPart.vote:type_name -> dc.command.v1.KVVote
+	50, // 74: dc.command.v1.KVVote.then:type_name -> dc.command.v1.KVResult
+	50, // 75: dc.command.v1.KVVote.otherwise:type_name -> dc.command.v1.KVResult
+	41, // 76: dc.command.v1.KVPrepare.parts:type_name -> dc.command.v1.KVPart
+	47, // 77: dc.command.v1.KVPrepare.finish:type_name -> dc.command.v1.KVOutcome
+	35, // 78: dc.command.v1.KVPrepare.fence:type_name -> dc.command.v1.KVFence
+	44, // 79: dc.command.v1.KVIntents.intents:type_name -> dc.command.v1.KVIntent
+	41, // 80: dc.command.v1.KVDecide.parts:type_name -> dc.command.v1.KVPart
+	62, // 81: dc.command.v1.KVDecide.refusal:type_name -> dc.command.v1.Refusal
+	47, // 82: dc.command.v1.KVFinish.outcomes:type_name -> dc.command.v1.KVOutcome
+	51, // 83: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	21, // 84: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	51, // 85: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	32, // 86: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	37, // 87: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	39, // 88: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	42, // 89: dc.command.v1.KVResult.votes:type_name -> dc.command.v1.KVVote
+	47, // 90: dc.command.v1.KVResult.outcomes:type_name -> dc.command.v1.KVOutcome
+	50, // 91: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	20, // 92: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	62, // 93: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	64, // 94: dc.command.v1.KVTable.indexes:type_name -> dc.command.v1.KVIndex
+	64, // 95: dc.command.v1.KVTable.dropped_indexes:type_name -> dc.command.v1.KVIndex
+	63, // 96: dc.command.v1.KVTable.safeguards:type_name -> dc.command.v1.Safeguards
+	65, // 97: dc.command.v1.KVTable.kept:type_name -> dc.command.v1.KVKeptValues
+	2,  // 98: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	99, // [99:99] is the sub-list for method output_type
+	99, // [99:99] is the sub-list for method input_type
+	99, // [99:99] is the sub-list for extension type_name
+	99, // [99:99] is the sub-list for extension extendee
+	0,  // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }

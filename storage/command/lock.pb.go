@@ -528,6 +528,7 @@ func (x *LockTxns) GetTxns() []*LockTxn {
 type LockBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Changes       []*LockChange          `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // of all changes, whose own is ignored; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -565,6 +566,13 @@ func (*LockBatch) Descriptor() ([]byte, []int) {
 func (x *LockBatch) GetChanges() []*LockChange {
 	if x != nil {
 		return x.Changes
+	}
+	return nil
+}
+
+func (x *LockBatch) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
 	}
 	return nil
 }
@@ -717,8 +725,9 @@ type LockCreate struct {
 	Uid       uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid       uint32                 `protobuf:"varint,6,opt,name=gid,proto3" json:"gid,omitempty"`
 	// In an ephemeral directory the file lives while a descriptor holds it: the opener's session and owner.
-	Session       uint64 `protobuf:"varint,7,opt,name=session,proto3" json:"session,omitempty"`
-	Owner         uint64 `protobuf:"varint,8,opt,name=owner,proto3" json:"owner,omitempty"`
+	Session       uint64      `protobuf:"varint,7,opt,name=session,proto3" json:"session,omitempty"`
+	Owner         uint64      `protobuf:"varint,8,opt,name=owner,proto3" json:"owner,omitempty"`
+	CheckedFor    *LockCaller `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -809,6 +818,13 @@ func (x *LockCreate) GetOwner() uint64 {
 	return 0
 }
 
+func (x *LockCreate) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
+}
+
 // LockGuard makes a change depend on a lock that the caller believes to hold.
 type LockGuard struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -883,6 +899,7 @@ type LockPut struct {
 	Mode          uint32                 `protobuf:"varint,8,opt,name=mode,proto3" json:"mode,omitempty"`
 	Uid           uint32                 `protobuf:"varint,9,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,10,opt,name=gid,proto3" json:"gid,omitempty"`
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -987,12 +1004,20 @@ func (x *LockPut) GetGid() uint32 {
 	return 0
 }
 
+func (x *LockPut) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
+}
+
 type LockRemove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
 	Dir           bool                   `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
 	IfVersion     uint64                 `protobuf:"varint,3,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
 	Guard         *LockGuard             `protobuf:"bytes,4,opt,name=guard,proto3" json:"guard,omitempty"`
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1055,12 +1080,20 @@ func (x *LockRemove) GetGuard() *LockGuard {
 	return nil
 }
 
+func (x *LockRemove) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
+}
+
 // LockRename moves a file, or a directory with all that is in it, atomically.
 type LockRename struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          string                 `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
 	To            string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	NoReplace     bool                   `protobuf:"varint,3,opt,name=no_replace,json=noReplace,proto3" json:"no_replace,omitempty"`
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1116,6 +1149,13 @@ func (x *LockRename) GetNoReplace() bool {
 	return false
 }
 
+func (x *LockRename) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
+}
+
 type LockSetAttr struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1124,7 +1164,8 @@ type LockSetAttr struct {
 	Gid           *uint32                `protobuf:"varint,4,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	Ephemeral     *bool                  `protobuf:"varint,5,opt,name=ephemeral,proto3,oneof" json:"ephemeral,omitempty"` // directories only: files made in it live while held open
 	MtimeMs       *int64                 `protobuf:"varint,6,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
-	Caller        *LockCaller            `protobuf:"bytes,7,opt,name=caller,proto3" json:"caller,omitempty"` // must own the file
+	Caller        *LockCaller            `protobuf:"bytes,7,opt,name=caller,proto3" json:"caller,omitempty"`                             // must own the file
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1208,12 +1249,22 @@ func (x *LockSetAttr) GetCaller() *LockCaller {
 	return nil
 }
 
+func (x *LockSetAttr) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
+}
+
 // LockCaller is whose permissions a command is checked against as it is applied; absent: it is not checked. Since 0.12.0.
 type LockCaller struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
-	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Uid    uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid    uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
+	Groups []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	// Format 0.13; see KVCaller.
+	Resolved      bool `protobuf:"varint,130,opt,name=resolved,proto3" json:"resolved,omitempty"`
+	Opened        bool `protobuf:"varint,131,opt,name=opened,proto3" json:"opened,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1269,6 +1320,20 @@ func (x *LockCaller) GetGroups() []uint32 {
 	return nil
 }
 
+func (x *LockCaller) GetResolved() bool {
+	if x != nil {
+		return x.Resolved
+	}
+	return false
+}
+
+func (x *LockCaller) GetOpened() bool {
+	if x != nil {
+		return x.Opened
+	}
+	return false
+}
+
 // LockTxn is if/then/else over paths, in one revision.
 type LockTxn struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1279,6 +1344,7 @@ type LockTxn struct {
 	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
 	Caller        *LockCaller            `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	Refusal       *Refusal               `protobuf:"bytes,40,opt,name=refusal,proto3" json:"refusal,omitempty"` // only in LockTxns: the policy has refused the transaction, and this is its result
+	Umask         uint32                 `protobuf:"varint,130,opt,name=umask,proto3" json:"umask,omitempty"`   // of the files and directories that it makes; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1360,6 +1426,13 @@ func (x *LockTxn) GetRefusal() *Refusal {
 		return x.Refusal
 	}
 	return nil
+}
+
+func (x *LockTxn) GetUmask() uint32 {
+	if x != nil {
+		return x.Umask
+	}
+	return 0
 }
 
 type LockCondition struct {
@@ -1541,6 +1614,7 @@ type LockAcquire struct {
 	Node          uint64                 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"` // for showing only, as the next two
 	Pid           uint32                 `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
 	Command       string                 `protobuf:"bytes,8,opt,name=command,proto3" json:"command,omitempty"`
+	CheckedFor    *LockCaller            `protobuf:"bytes,130,opt,name=checked_for,json=checkedFor,proto3" json:"checked_for,omitempty"` // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1629,6 +1703,13 @@ func (x *LockAcquire) GetCommand() string {
 		return x.Command
 	}
 	return ""
+}
+
+func (x *LockAcquire) GetCheckedFor() *LockCaller {
+	if x != nil {
+		return x.CheckedFor
+	}
+	return nil
 }
 
 // LockRelease gives up what (session, owner) holds or waits for: the lock named path, or its hold on the ephemeral file.
@@ -3142,9 +3223,11 @@ const file_lock_proto_rawDesc = "" +
 	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txnsB\x04\n" +
 	"\x02op\"6\n" +
 	"\bLockTxns\x12*\n" +
-	"\x04txns\x18\x01 \x03(\v2\x16.dc.command.v1.LockTxnR\x04txns\"@\n" +
+	"\x04txns\x18\x01 \x03(\v2\x16.dc.command.v1.LockTxnR\x04txns\"}\n" +
 	"\tLockBatch\x123\n" +
-	"\achanges\x18\x01 \x03(\v2\x19.dc.command.v1.LockChangeR\achanges\"\xa2\x01\n" +
+	"\achanges\x18\x01 \x03(\v2\x19.dc.command.v1.LockChangeR\achanges\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"\xa2\x01\n" +
 	"\n" +
 	"LockChange\x12(\n" +
 	"\x03put\x18\x01 \x01(\v2\x16.dc.command.v1.LockPutR\x03put\x124\n" +
@@ -3155,7 +3238,7 @@ const file_lock_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\x04R\acreated\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x04R\x04size\x12\x14\n" +
-	"\x05fence\x18\x05 \x01(\x04R\x05fence\"\xb8\x01\n" +
+	"\x05fence\x18\x05 \x01(\x04R\x05fence\"\xf5\x01\n" +
 	"\n" +
 	"LockCreate\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
@@ -3165,11 +3248,13 @@ const file_lock_proto_rawDesc = "" +
 	"\x03uid\x18\x05 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x06 \x01(\rR\x03gid\x12\x18\n" +
 	"\asession\x18\a \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\b \x01(\x04R\x05owner\"O\n" +
+	"\x05owner\x18\b \x01(\x04R\x05owner\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"O\n" +
 	"\tLockGuard\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\x90\x02\n" +
+	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xcd\x02\n" +
 	"\aLockPut\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3184,20 +3269,26 @@ const file_lock_proto_rawDesc = "" +
 	"\x04mode\x18\b \x01(\rR\x04mode\x12\x10\n" +
 	"\x03uid\x18\t \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\n" +
-	" \x01(\rR\x03gid\"\x81\x01\n" +
+	" \x01(\rR\x03gid\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"\xbe\x01\n" +
 	"\n" +
 	"LockRemove\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x1d\n" +
 	"\n" +
 	"if_version\x18\x03 \x01(\x04R\tifVersion\x12.\n" +
-	"\x05guard\x18\x04 \x01(\v2\x18.dc.command.v1.LockGuardR\x05guard\"O\n" +
+	"\x05guard\x18\x04 \x01(\v2\x18.dc.command.v1.LockGuardR\x05guard\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"\x8c\x01\n" +
 	"\n" +
 	"LockRename\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x1d\n" +
 	"\n" +
-	"no_replace\x18\x03 \x01(\bR\tnoReplace\"\x92\x02\n" +
+	"no_replace\x18\x03 \x01(\bR\tnoReplace\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"\xcf\x02\n" +
 	"\vLockSetAttr\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x17\n" +
 	"\x04mode\x18\x02 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +
@@ -3205,18 +3296,22 @@ const file_lock_proto_rawDesc = "" +
 	"\x03gid\x18\x04 \x01(\rH\x02R\x03gid\x88\x01\x01\x12!\n" +
 	"\tephemeral\x18\x05 \x01(\bH\x03R\tephemeral\x88\x01\x01\x12\x1e\n" +
 	"\bmtime_ms\x18\x06 \x01(\x03H\x04R\amtimeMs\x88\x01\x01\x121\n" +
-	"\x06caller\x18\a \x01(\v2\x19.dc.command.v1.LockCallerR\x06callerB\a\n" +
+	"\x06caller\x18\a \x01(\v2\x19.dc.command.v1.LockCallerR\x06caller\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedForB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\f\n" +
 	"\n" +
 	"_ephemeralB\v\n" +
-	"\t_mtime_ms\"H\n" +
+	"\t_mtime_ms\"~\n" +
 	"\n" +
 	"LockCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xb6\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1b\n" +
+	"\bresolved\x18\x82\x01 \x01(\bR\bresolved\x12\x17\n" +
+	"\x06opened\x18\x83\x01 \x01(\bR\x06opened\"\xcd\x02\n" +
 	"\aLockTxn\x12<\n" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x1c.dc.command.v1.LockConditionR\n" +
@@ -3226,7 +3321,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x05 \x01(\rR\x03gid\x121\n" +
 	"\x06caller\x18\x06 \x01(\v2\x19.dc.command.v1.LockCallerR\x06caller\x120\n" +
-	"\arefusal\x18( \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf5\x01\n" +
+	"\arefusal\x18( \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12\x15\n" +
+	"\x05umask\x18\x82\x01 \x01(\rR\x05umask\"\xf5\x01\n" +
 	"\rLockCondition\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -3255,7 +3351,7 @@ const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"KIND_MKDIR\x10\x04\x12\x0f\n" +
 	"\vKIND_APPEND\x10\x05\x12\r\n" +
-	"\tKIND_LIST\x10\x06\"\xc3\x01\n" +
+	"\tKIND_LIST\x10\x06\"\x80\x02\n" +
 	"\vLockAcquire\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -3264,7 +3360,9 @@ const file_lock_proto_rawDesc = "" +
 	"\x04wait\x18\x05 \x01(\bR\x04wait\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03pid\x18\a \x01(\rR\x03pid\x12\x18\n" +
-	"\acommand\x18\b \x01(\tR\acommand\"o\n" +
+	"\acommand\x18\b \x01(\tR\acommand\x12;\n" +
+	"\vchecked_for\x18\x82\x01 \x01(\v2\x19.dc.command.v1.LockCallerR\n" +
+	"checkedFor\"o\n" +
 	"\vLockRelease\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -3486,33 +3584,40 @@ var file_lock_proto_depIdxs = []int32{
 	3,  // 16: dc.command.v1.LockCommand.txns:type_name -> dc.command.v1.LockTxns
 	14, // 17: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
 	5,  // 18: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
-	9,  // 19: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	17, // 20: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	18, // 21: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
-	8,  // 22: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	8,  // 23: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	13, // 24: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
-	15, // 25: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	16, // 26: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	16, // 27: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	13, // 28: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
-	36, // 29: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
-	0,  // 30: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	27, // 31: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	27, // 32: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	6,  // 33: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	26, // 34: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
-	36, // 35: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
-	35, // 36: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 37: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	27, // 38: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	31, // 39: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	27, // 40: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	13, // 19: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
+	9,  // 20: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	17, // 21: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 22: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	13, // 23: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 24: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	13, // 25: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 26: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 27: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 28: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 29: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	13, // 30: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
+	15, // 31: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	16, // 32: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	16, // 33: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	13, // 34: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	36, // 35: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
+	0,  // 36: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	13, // 37: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
+	27, // 38: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	27, // 39: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	6,  // 40: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	26, // 41: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
+	36, // 42: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
+	35, // 43: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 44: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	27, // 45: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	31, // 46: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	27, // 47: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }

@@ -23,7 +23,7 @@ func (b *set) lockTree() tree.Tree {
 	return tree.Tree{Name: "lock", Open: func(env *tree.Env) (tree.Parts, error) {
 		service := lock.New(lock.Config{
 			Log: env.Log, Format012: env.Format012, Batches: env.Gate(LockBatches), LeanHistory: env.Gate(lockLean),
-			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.reachRow,
+			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.reachRow, Format013: env.Format013,
 		})
 		kind := service.Kind()
 		kind.UsesReserve = true

@@ -7,8 +7,8 @@ import (
 	"missingos/storage/command"
 )
 
-// Permission checks of transactions and loads, which reach rows without the kernel seeing their paths. visible.go has
-// those of reads.
+// Permission checks of changes, which are made as they are applied. syscalls.go has those that only system calls need,
+// and visible.go those of reads.
 //
 // A table's own mode is in its descriptor, in the meta group, so a caller brings it along. A directory that nobody made
 // has the permissions of the directory above it (dc.Perm.Implied): whoever could put the first row there can put more.
@@ -44,6 +44,7 @@ func storedRow(r Rows, table uint64, key []byte) *command.KVRow {
 type Guard struct {
 	op   string
 	who  dc.Principal
+	how  dc.Changer
 	find func(key []byte) *command.KVRow
 	dirs []guardedDir // the table, and the directories on the way to the last key
 }
@@ -61,13 +62,21 @@ func NewGuard(op string, r Rows, table uint64, c *command.KVCaller) *Guard {
 	return newGuard(op, c, func(key []byte) *command.KVRow { return storedRow(r, table, key) })
 }
 
+// guard returns the guard of a command's caller, on the rows as the command has left them so far.
+func (s *stage) guard(op string, c *command.KVCaller) *Guard {
+	if c == nil {
+		return nil
+	}
+	return newGuard(op, c, s.row)
+}
+
 func newGuard(op string, c *command.KVCaller, find func(key []byte) *command.KVRow) *Guard {
 	if c.GetUid() == 0 {
 		return nil
 	}
 	table := dc.Perm{UID: c.Table.GetUid(), GID: c.Table.GetGid(), Mode: c.Table.GetMode()}
-	who := dc.Principal{UID: c.Uid, GID: c.Gid, Groups: c.Groups}
-	return &Guard{op: op, who: who, find: find, dirs: []guardedDir{{perm: table}}}
+	how := dc.Changer{UID: c.Uid, GID: c.Gid, Groups: c.Groups, Resolved: c.Resolved, Opened: c.Opened}
+	return &Guard{op: op, who: how.Principal(), how: how, find: find, dirs: []guardedDir{{perm: table}}}
 }
 
 // walk makes g.dirs the directories on the way to key.
@@ -103,7 +112,9 @@ func (g *Guard) reach(key []byte, named int) error {
 	if len(key) > dc.MaxKeyBytes { // a shard must not be asked for it
 		return CheckKey(g.op, key)
 	}
-	g.walk(key)
+	if g.walk(key); g.how.Resolved {
+		return nil
+	}
 	for i := range g.dirs {
 		d := &g.dirs[i]
 		want := dc.MaySearch
@@ -145,10 +156,12 @@ func (g *Guard) checkWrite(key []byte, want dc.Right) error {
 	if old := g.find(key); old != nil {
 		return g.require(key, old, want)
 	}
-	if dir := g.parent(); !g.who.May(dir, dc.MayWrite) {
-		return dc.Errorf(dc.Denied, g.op, shorten(key), "uid %d may not write its directory (%s)", g.who.UID, dir)
-	}
-	return nil
+	return g.checkCreate(key)
+}
+
+// checkCreate checks that the caller may add an entry to the directory of key, which it has just reached.
+func (g *Guard) checkCreate(key []byte) error {
+	return g.who.CheckReplace(g.op, shorten(key), g.parent(), nil)
 }
 
 // CheckCondition returns dc.Denied unless the caller may test c. Whether a row exists takes only the right to search its

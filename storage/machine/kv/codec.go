@@ -43,6 +43,8 @@ func decodeRow(b []byte) *command.KVRow {
 		field, n := protowire.Number(b[0]>>3), 0
 		if field == 1 {
 			value, n = protowire.ConsumeBytes(b[1:])
+		} else if field == movedToField {
+			_, n = protowire.ConsumeBytes(b[1:])
 		} else if int(field) < len(numbers) {
 			numbers[field], n = protowire.ConsumeVarint(b[1:])
 		}

@@ -59,7 +59,7 @@ func (s *stage) remember() {
 		} else if was && !decodeRow(before).Dir {
 			mark = markDelete
 		}
-		s.store(undoKey(stored, revision), before)
+		s.store(undoKey(stored, revision), withMovedTo(before, s.movedTo[string(stored)]))
 		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(s.tx.Clock())), mark))
 	}
 	if s.tx.Emit(Changed{s.id}); s.Record.TrimMs == 0 {

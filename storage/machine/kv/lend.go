@@ -55,6 +55,9 @@ func (s *stage) lend(c *command.KVLend) (*command.KVResult, error) {
 	if err := cmp.Or(CheckKey(op, from), CheckKey(op, c.Rename.To), s.writable(op, from)); err != nil {
 		return nil, err
 	}
+	if err := s.guard(op, c.Rename.Caller).checkMoveAway(s.tx, s.id, c.Rename); err != nil {
+		return nil, err
+	}
 	rows, err := subtree(s.tx, s.id, from, dc.MaxCommandBytes-64*dc.KiB) // they travel in one command
 	if err != nil {
 		return nil, err
@@ -166,6 +169,9 @@ func (s *stage) land(c *command.KVLand) (*command.KVResult, error) {
 		return nil, dropped("kv.rename")
 	}
 	if err := s.writable("kv.rename", rename.To); err != nil {
+		return nil, err
+	}
+	if err := s.guard("kv.rename", rename.Caller).checkReplace(s.tx, s.id, rename.To); err != nil {
 		return nil, err
 	}
 	free := s.freeForRow

@@ -17,7 +17,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	before := s.Record.Bytes
 	s.survey(rows)
 	s.reserve(rows)
-	guard := newGuard(op, c.Caller, s.row)
+	guard := s.guard(op, c.Caller)
 	for _, p := range rows {
 		if err := s.writable(op, p.Key); err != nil {
 			return nil, err

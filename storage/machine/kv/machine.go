@@ -70,7 +70,7 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	switch op := c.Op.(type) {
 	case *command.KVCommand_Put:
 		return a.staged("kv.put", op.Put.Table, func(s *stage) (*command.KVResult, error) {
-			row, err := s.put(op.Put)
+			row, err := s.put(op.Put, s.guard("kv.put", op.Put.Caller))
 			return &command.KVResult{Row: row}, err
 		})
 	case *command.KVCommand_Puts:
@@ -192,9 +192,9 @@ func without(r *command.KVRow) *command.KVRow {
 }
 
 // put gives the row as results carry it.
-func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
+func (s *stage) put(c *command.KVPut, guard *Guard) (*command.KVRow, error) {
 	const op = "kv.put"
-	if err := s.writable(op, c.Key); err != nil {
+	if err := cmp.Or(s.writable(op, c.Key), guard.checkPut(c)); err != nil {
 		return nil, err
 	}
 	old, err := s.place(op, c.Key)
@@ -241,13 +241,13 @@ func changedSince(op string, key []byte, revision uint64) error {
 // again, alone. So it does for those that come after the command has written or replaced as much as one may.
 func (s *stage) puts(c *command.KVPuts) *command.KVResult {
 	res := &command.KVResult{Rows: make([]*command.KVRow, len(c.Puts))}
-	written, refused := 0, &command.KVRow{}
+	written, refused, guard := 0, &command.KVRow{}, s.guard("kv.put", c.Caller)
 	s.spare = make([]command.KVRow, len(c.Puts))
 	for i, p := range c.Puts {
 		if res.Rows[i] = refused; max(s.undoBytes, s.entryBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
 			continue
 		}
-		if row, err := s.put(p); err == nil {
+		if row, err := s.put(p, guard); err == nil {
 			res.Rows[i], written = row, written+int(row.Size)
 			s.flushRows()
 		}
@@ -289,7 +289,7 @@ func newValue(c *command.KVPut, old []byte) ([]byte, error) {
 
 func (s *stage) remove(c *command.KVRemove) (*command.KVResult, error) {
 	const op = "kv.remove"
-	if err := s.writable(op, c.Key); err != nil {
+	if err := cmp.Or(s.writable(op, c.Key), s.guard(op, c.Caller).checkReplace(s.tx, s.id, c.Key)); err != nil {
 		return nil, err
 	}
 	old := s.row(c.Key)
@@ -327,7 +327,7 @@ func (s *stage) keepParent(key []byte) {
 
 func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 	const op = "kv.mkdir"
-	if err := s.writable(op, c.Key); err != nil {
+	if err := cmp.Or(s.writable(op, c.Key), s.guard(op, c.Caller).checkMkdir(c.Key)); err != nil {
 		return nil, err
 	}
 	if err := CheckKey(op, c.Key); err != nil {
@@ -351,7 +351,7 @@ func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 
 func (s *stage) setAttr(c *command.KVSetAttr) (*command.KVResult, error) {
 	const op = "kv.setattr"
-	if err := s.writable(op, c.Key); err != nil {
+	if err := cmp.Or(s.writable(op, c.Key), s.guard(op, c.Caller).checkSetAttr(s.tx, s.id, c)); err != nil {
 		return nil, err
 	}
 	old := s.row(c.Key)

@@ -37,6 +37,15 @@ type past struct {
 
 func (past) unpacks() {}
 
+// revisionOf returns the revision that rows from [At] are of, also through [Part.Of]; 0 for the present.
+func revisionOf(r Rows) uint64 {
+	if part, ok := r.(partReader); ok {
+		r = part.Rows
+	}
+	then, _ := r.(past)
+	return then.revision
+}
+
 func (p past) Get(stored []byte) ([]byte, bool) {
 	for _, before := range p.now.Scan(storage.Span{Start: undoKey(stored, p.revision+1), End: undoKey(stored, math.MaxUint64)}) {
 		return bytes.Clone(before), len(before) > 0

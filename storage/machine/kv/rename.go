@@ -16,6 +16,10 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 	if err := s.writable(op, c.From, c.To); err != nil {
 		return nil, err
 	}
+	guard := s.guard(op, c.Caller)
+	if err := cmp.Or(guard.checkMoveAway(s.tx, s.id, c), guard.checkReplace(s.tx, s.id, c.To)); err != nil {
+		return nil, err
+	}
 	from, before := s.row(c.From), s.Record.Bytes
 	if from == nil || from.Dir {
 		if s.isDir(c.From) {
@@ -27,7 +31,7 @@ func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
 		return nil, err
 	}
 	if !bytes.Equal(c.From, c.To) {
-		s.set(c.From, nil)
+		s.moveAway(c.From, c.To)
 		if err := s.setMoved(c.To, permanent(from)); err != nil {
 			return nil, err
 		}
@@ -77,8 +81,9 @@ func (s *stage) renameDir(c *command.KVRename) error {
 		return err
 	}
 	for _, e := range rows {
-		s.set(e.Key, nil)
-		if err := s.setMoved(append(bytes.Clone(c.To), e.Key[len(c.From):]...), e.Row); err != nil {
+		to := append(bytes.Clone(c.To), e.Key[len(c.From):]...)
+		s.moveAway(e.Key, to)
+		if err := s.setMoved(to, e.Row); err != nil {
 			return err
 		}
 	}

@@ -42,6 +42,8 @@ type stage struct {
 	keys      []byte          // room for stored keys
 	spare     []command.KVRow // and for rows
 
+	movedTo map[string][]byte // where a rename has moved rows, by their old stored keys; only for history
+
 	textKeys map[uint64][][]byte // for the queues of text indexes, by index
 }
 

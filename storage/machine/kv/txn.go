@@ -33,7 +33,7 @@ func CheckTxnItems(n int) error {
 }
 
 func (s *stage) conditions(c *command.KVTxn) (hold bool, _ error) {
-	guard := newGuard(opTxn, c.Caller, s.row)
+	guard := s.guard(opTxn, c.Caller)
 	for _, cond := range c.Conditions {
 		if err := guard.CheckCondition(cond); err != nil || !s.holds(cond) {
 			return false, err
@@ -51,7 +51,7 @@ func actionsOf(c *command.KVTxn, succeeded bool) []*command.KVAction {
 
 // branch checks and stages the actions of one branch.
 func (s *stage) branch(c *command.KVTxn, actions []*command.KVAction, res *command.KVResult) error {
-	guard, before := newGuard(opTxn, c.Caller, s.row), s.Record.Bytes
+	guard, before := s.guard(opTxn, c.Caller), s.Record.Bytes
 	for _, a := range actions {
 		if err := guard.CheckAction(a); err != nil {
 			return err

@@ -13,8 +13,9 @@ import (
 
 // Permission checks of the reads that the kernel cannot judge: scans, watches and the past.
 //
-// Two sets of modes count for the past: those of its own time, and today's. A row or directory that was removed counts
-// with the last mode that it had, so that removing a row does not undo a chmod.
+// Three sets of modes count for the past: those of its own time, those that the same rows and directories have today
+// (follow.go), and those of whatever has their keys today. A row or directory that was removed counts with the last
+// mode that it had, so that removing a row does not undo a chmod.
 
 // A Viewer decides what one caller may see of a table. The nil Viewer allows everything. It is not for concurrent use.
 type Viewer struct {
@@ -22,6 +23,8 @@ type Viewer struct {
 	table  uint64
 	caller *command.KVCaller
 	today  *Guard
+
+	followed map[renameID]Entry // where renamed rows have ended up
 }
 
 // NewViewer returns the viewer of a caller on the present rows of a table; nil if there is no caller, or it is root.
@@ -29,7 +32,7 @@ func NewViewer(op string, now Rows, table uint64, c *command.KVCaller) *Viewer {
 	if c.GetUid() == 0 {
 		return nil
 	}
-	v := &Viewer{now: now, table: table, caller: c}
+	v := &Viewer{now: now, table: table, caller: c, followed: map[renameID]Entry{}}
 	v.today = newGuard(op, c, v.last)
 	return v
 }
@@ -70,8 +73,40 @@ func (v *Viewer) CheckPast(then Rows, key []byte, row *command.KVRow, want dc.Ri
 	if len(key) == 0 {
 		return v.today.reach(nil, 0)
 	}
-	g := v.guard(then)
-	return cmp.Or(g.reach(key, len(key)+1), g.require(key, row, want), v.checkToday(key, len(key)+1, want))
+	g, named := v.guard(then), len(key)+1
+	err := cmp.Or(g.reach(key, named), g.require(key, row, want), v.checkToday(key, named, want))
+	if revision := revisionOf(then); revision != 0 {
+		return cmp.Or(err, v.since(revision).check(key, named, want))
+	}
+	if err != nil || row == nil || row.Created == storedRow(v.now, v.table, key).GetCreated() {
+		return err
+	}
+	return g.require(key, lastVersion(v.now, v.table, key, row), want)
+}
+
+// A laterGuard judges the rows and directories of one revision by the modes that they have today.
+type laterGuard struct {
+	*Viewer
+	revision uint64
+	dirs     *Guard
+}
+
+func (v *Viewer) since(revision uint64) laterGuard {
+	find := func(key []byte) *command.KVRow { return v.follow(key, revision).Row }
+	return laterGuard{v, revision, newGuard(v.today.op, v.caller, find)}
+}
+
+// check also takes the right to get to the row's new key, if it was renamed and more than its name is wanted.
+func (g laterGuard) check(key []byte, named int, want dc.Right) error {
+	if err := g.dirs.reach(key, named); err != nil || want == 0 {
+		return err
+	}
+	end := g.follow(key, g.revision)
+	if !bytes.Equal(end.Key, key) && g.today.reach(end.Key, len(end.Key)+1) != nil {
+		return dc.Errorf(dc.Denied, g.dirs.op, shorten(key),
+			"it was moved to a directory that uid %d may not search", g.caller.Uid)
+	}
+	return g.dirs.require(key, end.Row, want)
 }
 
 func (v *Viewer) checkToday(key []byte, named int, want dc.Right) error {
@@ -101,9 +136,10 @@ func (v *Viewer) Scan(rows Rows, isPast bool, table uint64, s ScanSpec, want dc.
 			return
 		}
 		g, named := v.guard(rows), namedBy(s.Prefix)
+		later := v.since(revisionOf(rows))
 		sees := func(key []byte, row *command.KVRow, want dc.Right) bool {
 			return g.reach(key, named) == nil && g.require(key, row, want) == nil &&
-				(!isPast || v.checkToday(key, named, want) == nil)
+				(!isPast || v.checkToday(key, named, want) == nil && later.check(key, named, want) == nil)
 		}
 		// Bounds inside a closed directory could be used to guess its names, by whether something was left out.
 		for _, bound := range [][]byte{s.Prefix, s.From, s.To, s.After} {
@@ -133,6 +169,7 @@ func (v *Viewer) Visible(changes []Change, prefix []byte) (visible []Change) {
 		return changes
 	}
 	var then *Guard
+	var later laterGuard
 	at, named := uint64(0), namedBy(prefix)
 	for _, c := range changes {
 		revision, want := c.Revision, dc.MayRead
@@ -140,9 +177,10 @@ func (v *Viewer) Visible(changes []Change, prefix []byte) (visible []Change) {
 			revision, want = c.Revision-1, 0
 		}
 		if then == nil || revision != at {
-			then, at = v.guard(past{v.now, revision}), revision
+			then, later, at = v.guard(past{v.now, revision}), v.since(revision), revision
 		}
-		if cmp.Or(then.reach(c.Key, named), then.require(c.Key, c.Row, want), v.checkToday(c.Key, named, want)) == nil {
+		denied := cmp.Or(then.reach(c.Key, named), then.require(c.Key, c.Row, want), v.checkToday(c.Key, named, want))
+		if denied == nil && later.check(c.Key, named, want) == nil {
 			visible = append(visible, c)
 		}
 	}

@@ -22,7 +22,7 @@ func (s *stage) batch(c *command.LockBatch) *command.LockResult {
 		}
 		s.steps = max(s.steps, 1) // a release hands its lock on, however many did before it
 		totals = command.Append(totals[:0], s.state)
-		if outcomes[i] = s.one(change); outcomes[i].Done {
+		if outcomes[i] = s.one(change, c.CheckedFor); outcomes[i].Done {
 			s.commit()
 		} else {
 			s.state.Reset()
@@ -35,16 +35,16 @@ func (s *stage) batch(c *command.LockBatch) *command.LockResult {
 }
 
 // one stages a change of a batch. Why it is refused is not kept: its caller asks again, alone, and hears that.
-func (s *stage) one(c *command.LockChange) *command.LockOutcome {
+func (s *stage) one(c *command.LockChange, who *command.LockCaller) *command.LockOutcome {
 	var res *command.LockResult
 	var err error
 	switch {
 	case c.Put != nil:
-		if f, err := s.replace(c.Put); err == nil {
+		if f, err := s.replace(c.Put, who); err == nil {
 			return &command.LockOutcome{Done: true, Version: f.Version, Created: f.Created, Size: f.Size}
 		}
 	case c.Acquire != nil:
-		res, err = s.acquire(c.Acquire)
+		res, err = s.acquire(c.Acquire, who)
 	case c.Release != nil:
 		res, err = s.release(c.Release)
 	}

@@ -50,6 +50,9 @@ func (s *stage) guarded(op string, g *command.LockGuard) error {
 
 func (s *stage) createFile(c *command.LockCreate) (*command.LockResult, error) {
 	const op = "lock.create"
+	if err := CheckChange(s, op, c.CheckedFor, c); err != nil {
+		return nil, err
+	}
 	d, err := s.parent(op, c.Path)
 	if err != nil {
 		return nil, err
@@ -107,7 +110,7 @@ func clone(f *command.LockFile) *command.LockFile {
 }
 
 func (s *stage) putFile(c *command.LockPut) (*command.LockResult, error) {
-	f, err := s.replace(c)
+	f, err := s.replace(c, c.CheckedFor)
 	if err != nil {
 		return nil, err
 	}
@@ -115,8 +118,11 @@ func (s *stage) putFile(c *command.LockPut) (*command.LockResult, error) {
 }
 
 // replace does a put and gives the file after it.
-func (s *stage) replace(c *command.LockPut) (*command.LockFile, error) {
+func (s *stage) replace(c *command.LockPut, who *command.LockCaller) (*command.LockFile, error) {
 	const op = "lock.put"
+	if err := CheckChange(s, op, who, c); err != nil {
+		return nil, err
+	}
 	if err := s.guarded(op, c.Guard); err != nil {
 		return nil, err
 	}
@@ -192,6 +198,9 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 
 func (s *stage) removeFile(c *command.LockRemove) (*command.LockResult, error) {
 	const op = "lock.remove"
+	if err := CheckChange(s, op, c.CheckedFor, c); err != nil {
+		return nil, err
+	}
 	if err := CheckPath(op, c.Path); err != nil {
 		return nil, err
 	}
@@ -242,6 +251,9 @@ func (s *stage) drop(path string, f *command.LockFile) {
 
 func (s *stage) rename(c *command.LockRename) (*command.LockResult, error) {
 	const op = "lock.rename"
+	if err := CheckChange(s, op, c.CheckedFor, c); err != nil {
+		return nil, err
+	}
 	if err := CheckPath(op, c.From); err != nil {
 		return nil, err
 	}
@@ -334,6 +346,9 @@ func (s *stage) move(from, to string, f *command.LockFile) {
 
 func (s *stage) setAttr(c *command.LockSetAttr) (*command.LockResult, error) {
 	const op = "lock.setattr"
+	if err := CheckChange(s, op, c.CheckedFor, c); err != nil {
+		return nil, err
+	}
 	if err := CheckPath(op, c.Path); err != nil {
 		return nil, err
 	}

@@ -6,8 +6,11 @@ import (
 )
 
 // acquire takes or queues for a lock. It can be repeated: whoever holds it already is told the same fencing token, whoever waits goes on waiting.
-func (s *stage) acquire(c *command.LockAcquire) (*command.LockResult, error) {
+func (s *stage) acquire(c *command.LockAcquire, who *command.LockCaller) (*command.LockResult, error) {
 	const op = "lock.acquire"
+	if err := CheckChange(s, op, who, c); err != nil {
+		return nil, err
+	}
 	if err := checkLockName(op, c.Path); err != nil {
 		return nil, err
 	}

@@ -83,7 +83,7 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 	case *command.LockCommand_Txns:
 		return s.txns(op.Txns), nil
 	case *command.LockCommand_Acquire:
-		return s.acquire(op.Acquire)
+		return s.acquire(op.Acquire, op.Acquire.CheckedFor)
 	case *command.LockCommand_Release:
 		return s.release(op.Release)
 	case *command.LockCommand_Advance:

@@ -99,7 +99,8 @@ func (s *stage) txnOp(op string, c *command.LockTxn, o *command.LockTxnOp, res *
 		if err := s.fits(op, o.Path, len(o.Value)); err != nil {
 			return err
 		}
-		f, err := s.write(op, o.Path, f, o.Value, o.Kind == command.LockTxnOp_KIND_APPEND, ownership{0o644, c.Uid, c.Gid})
+		fresh := ownership{0o644 &^ c.Umask, c.Uid, c.Gid}
+		f, err := s.write(op, o.Path, f, o.Value, o.Kind == command.LockTxnOp_KIND_APPEND, fresh)
 		if err == nil {
 			res.Version = f.Version
 		}
@@ -114,7 +115,8 @@ func (s *stage) txnOp(op string, c *command.LockTxn, o *command.LockTxnOp, res *
 		s.drop(o.Path, f)
 		return nil
 	case command.LockTxnOp_KIND_MKDIR:
-		_, err := s.createFile(&command.LockCreate{Path: o.Path, Dir: true, Mode: 0o755, Uid: c.Uid, Gid: c.Gid})
+		mode := 0o755 &^ c.Umask
+		_, err := s.createFile(&command.LockCreate{Path: o.Path, Dir: true, Mode: mode, Uid: c.Uid, Gid: c.Gid})
 		return err
 	case command.LockTxnOp_KIND_READ:
 		if f == nil {
