@@ -1,6 +1,9 @@
 package meta
 
 import (
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/storage"
 	"missingos/storage/machine/meta"
@@ -18,4 +21,13 @@ func StoredMap(r storage.Reader) *dcpb.MetaMap {
 		m.Version = max(m.Version, g.Version)
 	}
 	return m
+}
+
+// StoredRules reads the rules in a state of the meta group. Their version is 0 if it has none.
+func StoredRules(r storage.Reader) (*dcpb.AuthRules, error) {
+	rules := &dcpb.AuthRules{}
+	if err := proto.Unmarshal(meta.Auth(r).Compiled, rules); err != nil {
+		return nil, dc.Errorf(dc.Corrupt, "read", "meta", "the policy does not decode: %w", err)
+	}
+	return rules, nil
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/node/internal/staging"
 )
 
 const lockPatience = time.Second
@@ -30,7 +31,7 @@ func lockDir(dir string) (*dirLock, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := refuseUnfinishedRestore(dir); err != nil {
+	if err := staging.RefuseUnfinished(dir); err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
 	return lock, nil

@@ -3,28 +3,28 @@ package node
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"syscall"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"missingos/consensus"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/node/internal/survivor"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
-	"missingos/srv/rpc"
 	"missingos/storage"
 )
 
 // Stopped is the directory of a node that does not run, opened for `dcd recover`. No daemon can start on it until it
 // is closed.
 type Stopped struct {
-	*survivor
+	*survivor.Survivor
+	id   *pki.Identity
+	dir  string
+	host *consensus.Host
 	lock *dirLock
 }
 
@@ -74,89 +74,85 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 		Fatal: func(error) {}, // the call that met the failure returns it too
 	})
 	r := &replicas{self: id.Node, dir: filepath.Join(dir, groupsDir), host: host, log: quiet}
-	return &Stopped{&survivor{id: id, replicas: r, directory: d, history: history, machine: machine}, lock}, nil
+	return &Stopped{surviving{r, d, history}.survivor(id, machine), id, dir, host, lock}, nil
 }
 
 // Identity is the node's.
 func (s *Stopped) Identity() *pki.Identity { return s.id }
 
 // Dir is the node's directory.
-func (s *Stopped) Dir() string { return s.directory.dir }
+func (s *Stopped) Dir() string { return s.dir }
 
 // SaveMap replaces the map with which the node starts.
-func (s *Stopped) SaveMap(m *dcpb.MetaMap) error { return saveMap(s.directory.dir, m) }
+func (s *Stopped) SaveMap(m *dcpb.MetaMap) error { return saveMap(s.dir, m) }
 
 // Close releases the directory.
 func (s *Stopped) Close() error {
-	s.dropPreviews()
-	return errors.Join(s.replicas.host.Close(context.Background()), s.lock.Close())
+	s.Survivor.Close()
+	return errors.Join(s.host.Close(context.Background()), s.lock.Close())
 }
 
-// recoveryServer answers `dcd recover` on another node.
-type recoveryServer struct {
-	recoverypb.UnimplementedRecoveryServer
-	n *Node
-	s *survivor
-}
-
+// serveRecovery answers `dcd recover` on another node.
 func (n *Node) serveRecovery() {
-	s := &survivor{id: n.id, replicas: n.replicas, directory: n.directory, history: n.history}
-	s.machine = func(name string) storage.Machine {
+	s := surviving{n.replicas, n.directory, n.history}.survivor(n.id, func(name string) storage.Machine {
 		if kind, ok := n.replicas.kinds[name]; ok {
 			return kind.Machine()
 		}
 		return nil
-	}
-	n.closes(closeReplicas, "recovery", func(context.Context) error { s.dropPreviews(); return nil })
-	recoverypb.RegisterRecoveryServer(n.server, recoveryServer{n: n, s: s})
+	})
+	n.closes(closeReplicas, "recovery", func(context.Context) error { s.Close(); return nil })
+	survivor.Serve(n.server, s, n.reopenReplica)
 }
 
-func authorizeRecovery(h *dcpb.Header) error {
-	_, err := rpc.Authorize(h, dc.VerbAdmin, "")
-	return dc.Wrap(err, "recover", "")
+// surviving is the [survivor.Node] of a running or a stopped node.
+type surviving struct {
+	replicas  *replicas
+	directory *directory
+	history   *history
 }
 
-func (r recoveryServer) Survey(ctx context.Context, req *recoverypb.SurveyRequest) (*recoverypb.SurveyReply, error) {
-	if err := authorizeRecovery(req.Header); err != nil {
-		return nil, err
-	}
-	return r.s.Survey(ctx)
+func (n surviving) survivor(id *pki.Identity, machine func(kind string) storage.Machine) *survivor.Survivor {
+	r := n.replicas
+	return survivor.New(n, survivor.Config{
+		Identity: id, Dir: n.directory.dir, BootID: r.bootID, Host: r.host, Log: r.log,
+		Machine: machine, Damaged: damage,
+	})
 }
 
-func (r recoveryServer) Read(ctx context.Context, req *recoverypb.ReadRequest) (*recoverypb.ReadReply, error) {
-	if err := authorizeRecovery(req.Header); err != nil {
-		return nil, err
-	}
-	return r.s.Read(ctx, req)
+func (n surviving) Lock()                                 { n.replicas.change.Lock() }
+func (n surviving) Unlock()                               { n.replicas.change.Unlock() }
+func (n surviving) Stored() ([]dc.GroupID, error)         { return n.replicas.stored() }
+func (n surviving) Aside(g dc.GroupID) (string, error)    { return n.replicas.aside(g) }
+func (n surviving) SaveRecord(r *recoverypb.Record) error { return n.directory.saveRecovery(r) }
+
+func (n surviving) Known() (_ *dcpb.MetaMap, _ *recoverypb.Record, suspended bool) {
+	return n.directory.snapshot(), n.directory.recovery.Load(), len(n.history.durable.Load().Suspended) > 0
 }
 
-func (r recoveryServer) ShutOut(ctx context.Context, req *recoverypb.ShutOutRequest) (*recoverypb.ShutOutReply, error) {
-	if err := authorizeRecovery(req.Header); err != nil {
-		return nil, err
+func (n surviving) Replica(g dc.GroupID) survivor.Replica {
+	r := survivor.Replica{Dir: n.replicas.path(g)}
+	if m, open := n.replicas.member(g); open {
+		r.Group, r.Shard, r.View = m.group, m.shard, m.Local
 	}
-	return &recoverypb.ShutOutReply{}, r.s.ShutOut(ctx, req.Record)
+	return r
 }
 
-func (r recoveryServer) Force(stream grpc.ClientStreamingServer[recoverypb.ForceRequest, recoverypb.ForceReply]) error {
-	req, err := stream.Recv()
-	if err == nil {
-		err = authorizeRecovery(req.Header)
+func (n surviving) CloseReplica(ctx context.Context, g dc.GroupID) error {
+	r := n.replicas
+	r.mu.Lock()
+	if r.closed {
+		r.mu.Unlock()
+		return dc.Errorf(dc.Unavailable, "", "", "node %s is shutting down", r.self)
 	}
-	if err != nil {
-		return err
-	}
-	for {
-		more, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return err
+	m, open := r.open[g]
+	delete(r.open, g)
+	r.mu.Unlock()
+	if open {
+		abrupt, cancel := context.WithCancel(ctx)
+		cancel() // it has no leadership to hand over
+		if err := m.close(abrupt); err != nil {
+			r.log.Warn("replica closed with an error", "group", g.String(), "err", err)
 		}
-		req.Changes = append(req.Changes, more.Changes...)
 	}
-	err = r.s.Force(stream.Context(), req)
-	if err := errors.Join(err, r.n.reopenReplica(dc.GroupID(req.Group))); err != nil {
-		return err
-	}
-	return stream.SendAndClose(&recoverypb.ForceReply{})
+	return nil
 }

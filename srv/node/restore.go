@@ -13,6 +13,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/meta"
+	"missingos/srv/node/internal/staging"
 	"missingos/srv/pki"
 	"missingos/srv/tree/builtin"
 	"missingos/storage"
@@ -41,18 +42,17 @@ func (s Setup) BeginRestore() (*Restoring, error) {
 		err = metamachine.CheckName(s.Name)
 	}
 	if err == nil {
-		_, err = leftByRestore(s.Dir, s.Mount) // before the lock file is written
+		err = staging.Check(s.Dir, s.Mount) // before the lock file is written
 	}
 	if err != nil {
 		return nil, err
 	}
 	_, err = os.Stat(s.Dir)
-	r := &Restoring{setup: s, config: config, stage: filepath.Join(s.Dir, stagingDir)}
-	r.created = errors.Is(err, fs.ErrNotExist)
+	r := &Restoring{setup: s, config: config, created: errors.Is(err, fs.ErrNotExist)}
 	if r.lock, err = lockAnyDir(s.Dir); err != nil {
 		return nil, err
 	}
-	if err := beginStaging(s.Dir, s.Mount); err != nil {
+	if r.stage, err = staging.Begin(s.Dir, s.Mount); err != nil {
 		return nil, errors.Join(err, r.lock.Close())
 	}
 	return r, nil
@@ -127,7 +127,7 @@ func (r *Restoring) Finish(ctx context.Context) (*pki.Identity, error) {
 	if err := errors.Join(r.closeLog(), r.saveMap(), ctx.Err()); err != nil {
 		return nil, err
 	}
-	if err := commitStaging(r.setup.Dir); err != nil {
+	if err := staging.Commit(r.setup.Dir); err != nil {
 		return nil, err
 	}
 	r.finished = true
@@ -142,7 +142,7 @@ func (r *Restoring) saveMap() error {
 		return err
 	}
 	err = shard.View(func(rd storage.Reader) error {
-		rules, err := storedRules(rd)
+		rules, err := meta.StoredRules(rd)
 		if err == nil && rules.Version != 0 {
 			err = cache.WriteFile(r.stage, rules)
 		}
@@ -162,8 +162,8 @@ func (r *Restoring) closeLog() (err error) {
 func (r *Restoring) Close() error {
 	err := r.closeLog()
 	if dir := r.setup.Dir; !r.finished {
-		if err = clearRestore(dir, r.setup.Mount); err == nil {
-			err = errors.Join(os.Remove(filepath.Join(dir, restoreMark)), os.Remove(r.lock.Name()))
+		if err = staging.Abandon(dir, r.setup.Mount); err == nil {
+			err = os.Remove(r.lock.Name())
 		}
 		if r.created {
 			_ = os.Remove(dir) // only if it is empty

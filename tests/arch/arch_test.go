@@ -133,14 +133,14 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"srv/client", "srv/dcpb", "srv/pki", "srv/replica", "srv/rpc", "srv/tree", "srv/tree/builtin",
 		"srv/meta", "storage/machine/meta", // to found a cluster and to read its map
 		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",
-		"srv/internal/longlock",
+		"srv/internal/longlock", "srv/node/internal/staging", "srv/node/internal/survivor",
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
 			name, ours := strings.CutPrefix(imp, module)
 			switch {
 			case !ours || in(imp, "srv/dc") || slices.Contains(allowed, name) && name != "srv/tree/builtin":
-			case p.ImportPath == module+"srv/node" && name != "srv/tree/builtin", p.ImportPath == module+"srv/tree":
+			case in(p.ImportPath, "srv/node") && name != "srv/tree/builtin", p.ImportPath == module+"srv/tree":
 				t.Errorf("%s imports %s: wire a tree in srv/tree/builtin", p.ImportPath, imp)
 			case name == "srv/tree/builtin" && !inAny(p.ImportPath, "srv/node", "cmd", "tests"):
 				t.Errorf("%s imports %s: a tree gets what it needs from its wiring file", p.ImportPath, imp)

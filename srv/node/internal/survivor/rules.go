@@ -1,4 +1,4 @@
-package node
+package survivor
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
+	"missingos/srv/meta"
 	"missingos/storage"
 	"missingos/storage/command"
 	metamachine "missingos/storage/machine/meta"
@@ -27,18 +28,9 @@ func savedRules(dir string) (*dcpb.AuthRules, error) {
 	return rules, err
 }
 
-// storedRules reads the rules in a state of the meta group. Their version is 0 if it has none.
-func storedRules(r storage.Reader) (*dcpb.AuthRules, error) {
-	rules := &dcpb.AuthRules{}
-	if err := proto.Unmarshal(metamachine.Auth(r).Compiled, rules); err != nil {
-		return nil, dc.Errorf(dc.Corrupt, "read", "meta", "the policy does not decode: %w", err)
-	}
-	return rules, nil
-}
-
 // recoveredAuth returns the mode and the policy that the survivors know, or nil if the state of meta is as new.
 func recoveredAuth(r storage.Reader, known *dcpb.AuthRules) (*command.MetaAuth, error) {
-	stored, err := storedRules(r)
+	stored, err := meta.StoredRules(r)
 	if err != nil || known.GetVersion() <= stored.Version {
 		return nil, err
 	}

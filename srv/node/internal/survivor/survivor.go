@@ -1,16 +1,20 @@
-package node
+package survivor
 
 import (
 	"bytes"
 	"context"
 	"errors"
+	"io/fs"
 	"iter"
+	"log/slog"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
 	"missingos/consensus"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
 	"missingos/storage"
@@ -25,19 +29,59 @@ const (
 	maxReadBytes = 1 * dc.MiB
 )
 
-// A survivor shows this node's replicas to `dcd recover`, and changes them for it. It works in the same way in a
-// running daemon and on the directory of a stopped one. See docs/design/recovery.md.
-type survivor struct {
-	id        *pki.Identity
-	replicas  *replicas
-	directory *directory
-	history   *history
-	machine   func(kind string) storage.Machine // nil for an unknown kind
+// Node is what a Survivor needs of its node.
+type Node interface {
+	// Locker keeps replicas from being opened, closed or destroyed.
+	sync.Locker
+	// Known returns the node's map, and the record of the last recovery or nil. suspended says that the node has
+	// replicas from an old copy of its directory.
+	Known() (_ *dcpb.MetaMap, _ *recoverypb.Record, suspended bool)
+	// SaveRecord makes the node refuse those that the record excludes, also after a restart.
+	SaveRecord(*recoverypb.Record) error
+	// Replica describes the replica of a group, or the place for one.
+	Replica(dc.GroupID) Replica
 
-	mu       sync.Mutex // one call at a time; taken before replicas.change
+	// The rest needs the lock.
+
+	// Stored lists the groups that have a directory.
+	Stored() ([]dc.GroupID, error)
+	// CloseReplica closes a replica if it is open. It fails if the node is shutting down.
+	CloseReplica(context.Context, dc.GroupID) error
+	// Aside returns a free path at which the state of a replica can be kept for inspection.
+	Aside(dc.GroupID) (string, error)
+}
+
+// A Replica has only its Dir unless it is open.
+type Replica struct {
+	Dir   string
+	Group *consensus.Group
+	Shard *storage.Shard
+	View  func(func(storage.Reader) error) error
+}
+
+// Config describes the node. Only BootID is optional.
+type Config struct {
+	Identity *pki.Identity
+	Dir      string
+	BootID   string // see storage.Config
+	Host     *consensus.Host
+	Machine  func(kind string) storage.Machine // nil for an unknown kind
+	Damaged  func(error) bool                  // whether the error of opening a state says that its files are bad
+	Log      *slog.Logger
+}
+
+// A Survivor shows a node's replicas to `dcd recover`, and changes them for it.
+type Survivor struct {
+	cfg  Config
+	node Node
+
+	mu       sync.Mutex // one call at a time; taken before the node's lock
 	previews map[dc.GroupID]*preview
 	idle     *time.Timer // drops the previews
 }
+
+// New returns the survivor of a node. The caller must Close it before the node's replicas.
+func New(node Node, cfg Config) *Survivor { return &Survivor{cfg: cfg, node: node} }
 
 type preview struct {
 	*storage.Preview
@@ -45,23 +89,23 @@ type preview struct {
 }
 
 // Survey describes the replicas.
-func (s *survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) {
+func (s *Survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropPreviewsLocked()
-	if len(s.history.durable.Load().Suspended) > 0 {
-		return nil, dc.Errorf(dc.Busy, "recover", s.replicas.self.String(),
+	known, record, suspended := s.node.Known()
+	if suspended {
+		return nil, dc.Errorf(dc.Busy, "recover", s.cfg.Identity.Node.String(),
 			"the node was started from an old copy of its directory: stop it and run `dcd accept-rollback` first")
 	}
-	r := s.replicas
-	r.change.Lock()
-	defer r.change.Unlock()
-	groups, err := r.stored()
+	s.node.Lock()
+	defer s.node.Unlock()
+	groups, err := s.node.Stored()
 	if err != nil {
 		return nil, err
 	}
-	reply := &recoverypb.SurveyReply{Map: s.directory.snapshot(), Record: s.directory.recovery.Load()}
-	if reply.Rules, err = savedRules(s.directory.dir); err != nil {
+	reply := &recoverypb.SurveyReply{Map: known, Record: record}
+	if reply.Rules, err = savedRules(s.cfg.Dir); err != nil {
 		return nil, err
 	}
 	for _, g := range groups {
@@ -77,7 +121,7 @@ func (s *survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) 
 	return reply, nil
 }
 
-func (s *survivor) describe(ctx context.Context, g dc.GroupID) (*recoverypb.Replica, error) {
+func (s *Survivor) describe(ctx context.Context, g dc.GroupID) (*recoverypb.Replica, error) {
 	log, err := s.inspect(g)
 	if err != nil {
 		return nil, err
@@ -94,7 +138,7 @@ func (s *survivor) describe(ctx context.Context, g dc.GroupID) (*recoverypb.Repl
 		return out, nil
 	}
 	shard, release, err := s.shard(g, nil)
-	if err != nil && damage(err) {
+	if err != nil && s.cfg.Damaged(err) {
 		out.Damage = err.Error()
 		return out, nil
 	} else if err != nil {
@@ -123,53 +167,58 @@ func positionOf(p consensus.Position) *recoverypb.Position {
 	return &recoverypb.Position{Index: uint64(p.Index), Term: uint64(p.Term)}
 }
 
-func (s *survivor) raftDir(g dc.GroupID) string { return filepath.Join(s.replicas.path(g), "raft") }
+func (s *Survivor) raftDir(g dc.GroupID) string { return filepath.Join(s.node.Replica(g).Dir, "raft") }
 
-// inspect reads a replica's log. The caller holds replicas.change.
-func (s *survivor) inspect(g dc.GroupID) (*consensus.StoredLog, error) {
-	return s.replicas.host.Inspect(g, s.raftDir(g))
+func (s *Survivor) hasState(g dc.GroupID) bool {
+	_, err := os.Stat(filepath.Join(s.node.Replica(g).Dir, "shard"))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// inspect reads a replica's log. The caller holds the node's lock.
+func (s *Survivor) inspect(g dc.GroupID) (*consensus.StoredLog, error) {
+	return s.cfg.Host.Inspect(g, s.raftDir(g))
 }
 
 // leader gives this node if a majority confirms that it leads g, or the leader that it has just heard, or zero.
-func (s *survivor) leader(ctx context.Context, g dc.GroupID) dc.NodeID {
-	m, open := s.replicas.member(g)
-	if !open {
+func (s *Survivor) leader(ctx context.Context, g dc.GroupID) dc.NodeID {
+	group := s.node.Replica(g).Group
+	if group == nil {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderSilence)
 	defer cancel()
-	if m.group.IsLeader() && m.group.ReadBarrier(ctx) == nil {
-		return s.replicas.self
+	if group.IsLeader() && group.ReadBarrier(ctx) == nil {
+		return s.cfg.Identity.Node
 	}
-	return heardLeader(m)
+	return heardLeader(group)
 }
 
-func heardLeader(m *member) dc.NodeID {
-	if st := m.group.Status(); !st.Leading && time.Since(st.LastSpoken) < leaderSilence {
+func heardLeader(group *consensus.Group) dc.NodeID {
+	if st := group.Status(); !st.Leading && time.Since(st.LastSpoken) < leaderSilence {
 		return st.Leader
 	}
 	return 0
 }
 
 // shard gives the state of a replica, and opens it with machine m if the replica is closed. The caller holds
-// replicas.change.
-func (s *survivor) shard(g dc.GroupID, m storage.Machine) (_ *storage.Shard, release func(), err error) {
-	if open, ok := s.replicas.member(g); ok {
-		return open.shard, func() {}, nil
+// the node's lock.
+func (s *Survivor) shard(g dc.GroupID, m storage.Machine) (_ *storage.Shard, release func(), err error) {
+	if open := s.node.Replica(g).Shard; open != nil {
+		return open, func() {}, nil
 	}
 	shard, err := s.openShard(g, m)
 	return shard, func() { _ = shard.Close() }, err // nothing was written to it
 }
 
-func (s *survivor) openShard(g dc.GroupID, m storage.Machine) (*storage.Shard, error) {
-	return storage.Open(filepath.Join(s.replicas.path(g), "shard"), m, storage.Config{
-		BootID: s.replicas.bootID,
+func (s *Survivor) openShard(g dc.GroupID, m storage.Machine) (*storage.Shard, error) {
+	return storage.Open(filepath.Join(s.node.Replica(g).Dir, "shard"), m, storage.Config{
+		BootID: s.cfg.BootID,
 		Fatal:  func(error) {}, // the shard then refuses all calls with that error
 	})
 }
 
 // Read gives a page of a replica's rows, as they are once its whole log is applied.
-func (s *survivor) Read(_ context.Context, req *recoverypb.ReadRequest) (*recoverypb.ReadReply, error) {
+func (s *Survivor) Read(_ context.Context, req *recoverypb.ReadRequest) (*recoverypb.ReadReply, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g, reply := dc.GroupID(req.Group), &recoverypb.ReadReply{}
@@ -190,8 +239,8 @@ func (s *survivor) Read(_ context.Context, req *recoverypb.ReadRequest) (*recove
 		}
 		return nil
 	}
-	if m, open := s.replicas.member(g); open && (m.group.IsLeader() || heardLeader(m) != 0) {
-		return reply, m.Local(read) // the state moves on, and the log is never far ahead of it
+	if r := s.node.Replica(g); r.Group != nil && (r.Group.IsLeader() || heardLeader(r.Group) != 0) {
+		return reply, r.View(read) // the state moves on, and the log is never far ahead of it
 	}
 	p, err := s.previewLocked(g, req.Kind)
 	if err == nil {
@@ -204,22 +253,22 @@ func (s *survivor) Read(_ context.Context, req *recoverypb.ReadRequest) (*recove
 	return reply, err
 }
 
-func (s *survivor) previewLocked(g dc.GroupID, kind string) (*preview, error) {
+func (s *Survivor) previewLocked(g dc.GroupID, kind string) (*preview, error) {
 	if s.idle == nil {
-		s.previews, s.idle = map[dc.GroupID]*preview{}, time.AfterFunc(previewLife, s.dropPreviews)
+		s.previews, s.idle = map[dc.GroupID]*preview{}, time.AfterFunc(previewLife, s.Close)
 	}
 	s.idle.Reset(previewLife)
 	if p := s.previews[g]; p != nil {
 		return p, nil
 	}
-	s.replicas.change.Lock()
-	defer s.replicas.change.Unlock()
+	s.node.Lock()
+	defer s.node.Unlock()
 	m, err := s.machineOf(kind)
 	if err != nil {
 		return nil, err
 	}
-	if !s.replicas.hasState(g) {
-		return nil, dc.Errorf(dc.NotFound, "read replica", g.String(), "node %s has none", s.replicas.self)
+	if !s.hasState(g) {
+		return nil, dc.Errorf(dc.NotFound, "read replica", g.String(), "node %s has none", s.cfg.Identity.Node)
 	}
 	log, err := s.inspect(g)
 	if err != nil {
@@ -238,8 +287,8 @@ func (s *survivor) previewLocked(g dc.GroupID, kind string) (*preview, error) {
 	return s.previews[g], nil
 }
 
-func (s *survivor) machineOf(kind string) (storage.Machine, error) {
-	if m := s.machine(kind); m != nil {
+func (s *Survivor) machineOf(kind string) (storage.Machine, error) {
+	if m := s.cfg.Machine(kind); m != nil {
 		return m, nil
 	}
 	return nil, dc.Errorf(dc.Unsupported, "recover", "", "this version of dcd does not know groups of kind %q", kind)
@@ -255,13 +304,14 @@ func entriesAfter(log *consensus.StoredLog, m storage.Mark) iter.Seq2[storage.En
 	}
 }
 
-func (s *survivor) dropPreviews() {
+// Close releases the states that Read has kept open. The Survivor can still be used afterwards.
+func (s *Survivor) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropPreviewsLocked()
 }
 
-func (s *survivor) dropPreviewsLocked() {
+func (s *Survivor) dropPreviewsLocked() {
 	for _, p := range s.previews {
 		p.release()
 	}
@@ -271,13 +321,13 @@ func (s *survivor) dropPreviewsLocked() {
 }
 
 // ShutOut makes the node refuse all nodes that the record excludes, from now on and after a restart.
-func (s *survivor) ShutOut(_ context.Context, record *recoverypb.Record) error {
+func (s *Survivor) ShutOut(_ context.Context, record *recoverypb.Record) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	self := s.replicas.self
+	self := s.cfg.Identity.Node
 	if record == nil || record.Excludes(uint64(self)) {
 		return dc.Errorf(dc.Invalid, "recover", self.String(), "the node is not among the survivors")
 	}
-	s.replicas.log.Warn("RECOVERY: all nodes but the survivors are shut out for good", "survivors", record.Survivors)
-	return s.directory.saveRecovery(record)
+	s.cfg.Log.Warn("RECOVERY: all nodes but the survivors are shut out for good", "survivors", record.Survivors)
+	return s.node.SaveRecord(record)
 }

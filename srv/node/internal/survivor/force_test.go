@@ -1,26 +1,33 @@
-package node
+package survivor
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"missingos/consensus"
 	"missingos/srv/dc"
-	"missingos/storage"
 )
+
+// A stoppedNode has no open replica.
+type stoppedNode struct {
+	Node
+	dir string
+}
+
+func (n stoppedNode) Replica(g dc.GroupID) Replica {
+	return Replica{Dir: filepath.Join(n.dir, g.String())}
+}
+func (n stoppedNode) Aside(dc.GroupID) (string, error) { return filepath.Join(n.dir, "aside"), nil }
 
 func TestAReplicaStaysUnusableIfARecoveryEndsAfterSettingItsStateAside(t *testing.T) {
 	const g = dc.GroupID(2)
 	dir := t.TempDir()
-	if _, err := Init(dir, "127.0.0.1:0", "first", ""); err != nil {
-		t.Fatal(err)
-	}
-	s, err := OpenStopped(dir, func(string) storage.Machine { return nil })
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	shard := filepath.Join(s.replicas.path(g), "shard")
+	host := consensus.NewHost(consensus.HostConfig{Node: 1, LogDir: filepath.Join(dir, "log"), Fatal: func(error) {}})
+	defer host.Close(context.Background())
+	s := New(stoppedNode{dir: dir}, Config{Host: host, Damaged: func(error) bool { return true }})
+	shard := filepath.Join(s.node.Replica(g).Dir, "shard")
 	if err := os.MkdirAll(shard, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package node
+package staging
 
 import (
 	"errors"
@@ -20,13 +20,19 @@ const (
 	stagingDir  = "restoring.tmp"
 )
 
-// refuseUnfinishedRestore fails if a restore into dir is running or was interrupted.
-func refuseUnfinishedRestore(dir string) error {
+// RefuseUnfinished fails if a restore into dir is running or was interrupted.
+func RefuseUnfinished(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, restoreMark)); err != nil {
 		return nil
 	}
 	return dc.Errorf(dc.Invalid, "open directory", dir,
 		"a restore into this directory has not finished: run `dcd restore` again, or delete the directory")
+}
+
+// Check fails unless dir is new, empty, or left by a restore that did not finish.
+func Check(dir, mount string) error {
+	_, err := leftByRestore(dir, mount)
+	return err
 }
 
 // leftByRestore returns the entries of dir that an unfinished restore has made, except its mark. It fails if there are
@@ -72,20 +78,29 @@ func clearRestore(dir, mount string) error {
 	return logstore.SyncDir(dir)
 }
 
-// beginStaging marks dir and gives it an empty stagingDir.
-func beginStaging(dir, mount string) error {
+// Begin marks dir, and returns an empty directory in it for the new content.
+func Begin(dir, mount string) (stage string, _ error) {
 	if err := clearRestore(dir, mount); err != nil {
-		return err
+		return "", err
 	}
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, restoreMark), nil, 0o600),
 		logstore.SyncDir(dir)); err != nil {
-		return err
+		return "", err
 	}
-	return os.Mkdir(filepath.Join(dir, stagingDir), 0o700)
+	stage = filepath.Join(dir, stagingDir)
+	return stage, os.Mkdir(stage, 0o700)
 }
 
-// commitStaging makes the content of stagingDir that of dir.
-func commitStaging(dir string) error {
+// Abandon removes all that an unfinished restore has made in dir.
+func Abandon(dir, mount string) error {
+	if err := clearRestore(dir, mount); err != nil {
+		return err
+	}
+	return os.Remove(filepath.Join(dir, restoreMark))
+}
+
+// Commit makes the content of stagingDir that of dir.
+func Commit(dir string) error {
 	stage, mark := filepath.Join(dir, stagingDir), filepath.Join(dir, restoreMark)
 	entries, err := os.ReadDir(stage)
 	if err != nil {

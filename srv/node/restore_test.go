@@ -11,6 +11,7 @@ import (
 )
 
 func TestARestoreRemovesOnlyWhatAnEarlierOneMade(t *testing.T) {
+	const restoreMark, stagingDir = "RESTORING", "restoring.tmp" // as earlier releases leave them
 	for _, c := range []struct {
 		name, mark string
 		files      []string

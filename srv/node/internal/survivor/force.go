@@ -1,4 +1,4 @@
-package node
+package survivor
 
 import (
 	"context"
@@ -28,18 +28,18 @@ const (
 
 // Force applies a replica's whole log and then the request's changes, and makes it the only voter of its group. It
 // leaves the replica closed. After a failure or a crash the group still has no leader, and can be forced again.
-func (s *survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) error {
+func (s *Survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropPreviewsLocked()
-	r, g := s.replicas, dc.GroupID(req.Group)
-	r.change.Lock()
-	defer r.change.Unlock()
+	g := dc.GroupID(req.Group)
+	s.node.Lock()
+	defer s.node.Unlock()
 	m, err := s.newEditing(req)
 	if err == nil {
 		err = s.closeForForce(ctx, req)
 	}
-	if err == nil && req.Empty && r.hasState(g) {
+	if err == nil && req.Empty && s.hasState(g) {
 		err = s.setAside(g)
 	}
 	to := consensus.Position{Index: dc.Index(req.To.GetIndex()), Term: dc.Term(req.To.GetTerm())}
@@ -47,66 +47,55 @@ func (s *survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) erro
 		err = s.rewrite(g, m, to)
 	}
 	if err == nil {
-		err = errors.Join(logstore.SyncDir(r.path(g)), logstore.SyncDir(r.dir))
+		dir := s.node.Replica(g).Dir
+		err = errors.Join(logstore.SyncDir(dir), logstore.SyncDir(filepath.Dir(dir)))
 	}
 	if err == nil {
-		err = r.host.Force(g, s.raftDir(g), to)
+		err = s.cfg.Host.Force(g, s.raftDir(g), to)
 	}
 	if err == nil {
-		r.log.Warn("RECOVERY: the replica goes on as the only voter of its group", "group", g.String(),
+		s.cfg.Log.Warn("RECOVERY: the replica goes on as the only voter of its group", "group", g.String(),
 			"after", req.IfLast.GetIndex(), "empty", req.Empty)
 	}
 	return dc.Wrap(err, "recover", g.String())
 }
 
 // closeForForce checks that a request still fits the replica, and closes that.
-func (s *survivor) closeForForce(ctx context.Context, req *recoverypb.ForceRequest) error {
-	r, g := s.replicas, dc.GroupID(req.Group)
-	r.mu.Lock()
-	closed := r.closed
-	r.mu.Unlock()
-	switch {
-	case closed:
-		return dc.Errorf(dc.Unavailable, "", "", "node %s is shutting down", r.self)
+func (s *Survivor) closeForForce(ctx context.Context, req *recoverypb.ForceRequest) error {
+	g := dc.GroupID(req.Group)
+	switch _, record, _ := s.node.Known(); {
 	case g == 0 || req.To.GetTerm() == 0 || req.To.GetIndex() <= req.IfLast.GetIndex():
 		return dc.Errorf(dc.Invalid, "", "", "the request is malformed")
-	case s.directory.recovery.Load() == nil:
-		return dc.Errorf(dc.Invalid, "", "", "node %s has not shut out the lost nodes", r.self)
+	case record == nil:
+		return dc.Errorf(dc.Invalid, "", "", "node %s has not shut out the lost nodes", s.cfg.Identity.Node)
 	case s.leader(ctx, g) != 0:
 		return dc.Errorf(dc.Conflict, "", "", "the group has a leader again")
 	}
-	if m, open := r.member(g); open {
-		r.mu.Lock()
-		delete(r.open, g)
-		r.mu.Unlock()
-		abrupt, cancel := context.WithCancel(ctx)
-		cancel() // it has no leadership to hand over
-		if err := m.close(abrupt); err != nil {
-			r.log.Warn("replica closed with an error", "group", g.String(), "err", err)
-		}
+	if err := s.node.CloseReplica(ctx, g); err != nil {
+		return err
 	}
 	log, err := s.inspect(g)
 	if err == nil && !proto.Equal(positionOf(log.Last), req.IfLast) {
-		return dc.Errorf(dc.Conflict, "", "", "the log on %s has changed since it was examined", r.self)
+		return dc.Errorf(dc.Conflict, "", "", "the log on %s has changed since it was examined", s.cfg.Identity.Node)
 	}
 	return err
 }
 
 // setAside keeps a state that cannot be used, for inspection. The replica stays marked until it is forced. Otherwise a
 // run after a crash would apply the end of the log to an empty state, and take the result for the group's content.
-func (s *survivor) setAside(g dc.GroupID) error {
+func (s *Survivor) setAside(g dc.GroupID) error {
 	if err := consensus.MarkWrong(s.raftDir(g), "a recovery has set its state aside", nil); err != nil {
 		return err
 	}
-	path, err := s.replicas.aside(g)
+	path, err := s.node.Aside(g)
 	if err != nil {
 		return err
 	}
-	return os.Rename(filepath.Join(s.replicas.path(g), "shard"), path)
+	return os.Rename(filepath.Join(s.node.Replica(g).Dir, "shard"), path)
 }
 
 // rewrite brings a closed replica's state to the entry at to, durably.
-func (s *survivor) rewrite(g dc.GroupID, m editing, to consensus.Position) (err error) {
+func (s *Survivor) rewrite(g dc.GroupID, m editing, to consensus.Position) (err error) {
 	log, err := s.inspect(g)
 	if err != nil {
 		return err
@@ -143,18 +132,18 @@ type editing struct {
 
 // newEditing gives an empty meta group a new authority, as in the middle of a rotation, which its leader finishes.
 // Until then the survivors know each other by the keys in their maps.
-func (s *survivor) newEditing(req *recoverypb.ForceRequest) (m editing, err error) {
+func (s *Survivor) newEditing(req *recoverypb.ForceRequest) (m editing, err error) {
 	m.req = req
 	if m.Machine, err = s.machineOf(req.Kind); err != nil || req.Meta == nil || !req.Empty {
 		return m, err
 	}
-	ca, err := pki.NewAuthority(s.id.Cluster)
+	ca, err := pki.NewAuthority(s.cfg.Identity.Cluster)
 	if err != nil {
 		return m, err
 	}
 	now := time.Now().UnixMilli()
-	m.cluster = &command.MetaCluster{Cluster: s.id.Cluster, CreatedMs: now, Authority: &command.MetaAuthority{
-		Phase: command.MetaAuthority_PHASE_REISSUING, Epoch: s.id.Certificate().Epoch + skippedEpochs,
+	m.cluster = &command.MetaCluster{Cluster: s.cfg.Identity.Cluster, CreatedMs: now, Authority: &command.MetaAuthority{
+		Phase: command.MetaAuthority_PHASE_REISSUING, Epoch: s.cfg.Identity.Certificate().Epoch + skippedEpochs,
 		Covers: req.To.GetIndex(), BeganMs: now,
 	}}
 	m.cluster.CaCert, m.cluster.CaKey, err = ca.Marshal()
