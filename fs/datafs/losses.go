@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"missingos/fs/datafs/internal/marks"
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
 )
 
@@ -110,8 +110,6 @@ func newLosses(log *slog.Logger) *losses {
 	}
 }
 
-func sinceBoot() time.Duration { return time.Duration(synth.FirstNumber()) }
-
 // Recover learns what the previous daemon has lost from the file at path, and keeps that file for the next one. Call it
 // before the first request. kill must end a task without waiting for it; [FS.Lost] then gives the reason. If the file
 // cannot be written, as on a full disk, writes are published before they are acknowledged.
@@ -137,25 +135,25 @@ func (l *losses) recover(slot marks.Slot, m marks.Mark) {
 	id, ino := attemptID{taskID{m.Job, m.Task}, m.Attempt}, file.Ino(m.Value)
 	at := time.Duration(m.Seconds) * time.Second
 	switch {
-	case at != 0 && sinceBoot()-at > keepTasksFor:
+	case at != 0 && leaseclock.Now()-at > keepTasksFor:
 	case m.Kind == markMappable:
 		l.add(ino, fileLoss{by: id, cause: errMappingCut})
 	case m.Kind == markDirty:
 		l.log.Error("written data was lost when the previous daemon ended", "inode", m.Value, "job", m.Job)
 		l.add(ino, fileLoss{by: id, cause: errDaemonEnded})
-		l.noteEnding(id, lostByCrash, sinceBoot())
+		l.noteEnding(id, lostByCrash, leaseclock.Now())
 	case m.Kind == markDropped:
 		cause := errors.New("that was under an earlier daemon, whose log says why")
 		l.add(ino, fileLoss{by: id, cause: cause, unnoticed: m.Flags&flagUnnoticed != 0})
 	case m.Kind == markEnded:
 		l.noteEnding(id, reasons[m.Value%uint64(len(reasons))], at)
 	case m.Kind == markTask && m.Flags&(flagDeferred|flagUnsafe) != 0:
-		l.noteEnding(id, lostByCrash, sinceBoot())
+		l.noteEnding(id, lostByCrash, leaseclock.Now())
 	case m.Kind == markTask && m.Flags&flagFragile != 0:
-		l.noteEnding(id, lostDescriptor, sinceBoot())
+		l.noteEnding(id, lostDescriptor, leaseclock.Now())
 	case m.Kind == markTask:
 		if at == 0 {
-			m.Seconds = uint32(sinceBoot() / time.Second)
+			m.Seconds = uint32(leaseclock.Now() / time.Second)
 			_, _ = l.table.Load().Put(slot, m) // or it is kept for longer
 		}
 		l.earlier[id] = earlierTask{slot, m}
@@ -291,7 +289,7 @@ func (l *losses) remove(ino file.Ino, selected func(*fileLoss) bool) {
 func (l *losses) sweep(ctx context.Context, names Names) {
 	l.mu.Lock()
 	maps.DeleteFunc(l.endings, func(_ taskID, e ending) bool {
-		old := sinceBoot()-e.at > keepTasksFor
+		old := leaseclock.Now()-e.at > keepTasksFor
 		if old {
 			l.table.Load().Remove(e.slot)
 		}

@@ -8,6 +8,7 @@ import (
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
 )
 
@@ -46,7 +47,7 @@ type task struct {
 	survivor  bool          // a daemon has crashed under it, and its descriptors had nothing to lose
 	unknown   bool          // a daemon has crashed under it that kept no marks
 
-	deadline atomic.Int64 // of its lease, by sinceBoot; 0: not known
+	deadline atomic.Int64 // of its lease, by leaseclock.Now; 0: not known
 	over     atomic.Bool  // it has ended or is being ended, so its calls are refused
 	replaced atomic.Bool  // it may run elsewhere by now, so what it has buffered is refused too
 
@@ -65,7 +66,7 @@ func (l *losses) begin(id attemptID, service, adopted, handedOver bool) *task {
 	was, marked := l.earlier[id]
 	delete(l.earlier, id)
 	if _, lost := l.endings[id.taskID]; lost && !adopted {
-		t.restarted = sinceBoot()
+		t.restarted = leaseclock.Now()
 	}
 	l.running[id] = t
 	l.mu.Unlock()
@@ -118,7 +119,7 @@ func (t *task) end(reason string) {
 	if t == nil {
 		return
 	}
-	t.losses.noteEnding(t.attempt, reason, sinceBoot())
+	t.losses.noteEnding(t.attempt, reason, leaseclock.Now())
 	if !t.over.Swap(true) {
 		t.losses.log.Warn("a task is ended", "job", t.attempt.job, "task", t.attempt.index, "reason", reason)
 		t.losses.kill(&work.Attempt{Job: t.attempt.job, Task: t.attempt.index, Number: t.attempt.number})
@@ -162,7 +163,7 @@ func (t *task) bufferLease() (left time.Duration, _ error) {
 		return 0, nil
 	}
 	if deadline := t.deadline.Load(); deadline != 0 && !t.replaced.Load() {
-		if left = time.Duration(deadline) - sinceBoot(); left <= 0 {
+		if left = time.Duration(deadline) - leaseclock.Now(); left <= 0 {
 			t.end(lostLease)
 			t.retire()
 		}

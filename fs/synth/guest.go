@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
 )
 
@@ -76,11 +77,7 @@ func WithinGrants(ctx context.Context) context.Context {
 }
 
 // FirstNumber is where to begin to number nodes and handles: above all that an earlier daemon has given out on a connection which is still there.
-func FirstNumber() uint64 {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t)
-	return uint64(t.Nano())
-}
+func FirstNumber() uint64 { return uint64(leaseclock.Now()) }
 
 // Groups reads the supplementary groups of a process.
 func Groups(pid uint32) []uint32 { return readStatus(pid).groups() }

@@ -13,6 +13,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/message"
 )
 
@@ -100,8 +101,7 @@ func (f *logFile) Stat(ctx context.Context) (synth.Attr, error) {
 // refresh brings the size up to date. A reader asks for a short lease, which answers its next few calls too.
 func (f *logFile) refresh(ctx context.Context, lease bool) error {
 	f.mu.Lock()
-	now := time.Now()
-	fresh := now.Before(f.leased) && now.Round(0).Before(f.leased) // the monotonic clock stops during a suspend
+	fresh := leaseclock.Valid(f.leased)
 	f.mu.Unlock()
 	if fresh {
 		return nil

@@ -15,6 +15,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
@@ -26,7 +27,7 @@ type Config struct {
 	Leader  Leader
 	Runner  Runner
 	Archive Archive
-	// Now is a clock that counts suspended time. Default: shim.Now.
+	// Now is a clock that counts suspended time. Default: leaseclock.Now.
 	Now func() time.Duration
 	Log *slog.Logger
 
@@ -87,7 +88,7 @@ func Start(cfg Config) *Agent {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Now == nil {
-		cfg.Now = shim.Now
+		cfg.Now = leaseclock.Now
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(0))) // the client adds the node
 	a := &Agent{cfg: cfg, starting: make(chan struct{}, maxStarting), news: make(chan struct{}, 1), stop: stop, tasks: map[string]*task{}, held: map[numbered]bool{}}

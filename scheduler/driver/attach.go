@@ -18,6 +18,7 @@ import (
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
 )
 
@@ -143,7 +144,7 @@ func (p *Process) ExecBeside(ctx context.Context, pid int, command []string, emi
 // runBeside runs a command in new cgroups. If the daemon dies, the next one removes them as it does any stray group.
 func (c *conversation) runBeside(ctx context.Context, pid int, command []string) error {
 	p := c.task
-	g := p.driver.group.child(fmt.Sprintf("debugger.%s.%d", p.name, shim.Now()))
+	g := p.driver.group.child(fmt.Sprintf("debugger.%s.%d", p.name, leaseclock.Now()))
 	then := c.cleanUp
 	c.cleanUp = sync.OnceFunc(func() {
 		for end := time.Now().Add(shim.HangUpGrace); !g.destroy() && time.Now().Before(end); {

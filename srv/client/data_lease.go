@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
@@ -291,7 +292,7 @@ func (c *leaseStream) renewed(n uint64) {
 	}
 	c.mu.Unlock()
 	if ok {
-		c.cache.renewed(at + c.ttl - c.ttl/8)
+		c.cache.renewed(at + leaseclock.Usable(c.ttl))
 	}
 }
 

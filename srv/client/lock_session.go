@@ -5,21 +5,14 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dcpb"
 )
 
 // BootTime is a clock that also runs while the machine sleeps: a node that was suspended must not believe in its old session.
 // Tests in virtual time replace it before they start.
-var BootTime = func() time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic("clock_gettime: " + err.Error()) // cannot fail with this clock on Linux
-	}
-	return time.Duration(ts.Nano())
-}
+var BootTime = leaseclock.Now
 
 // A lockSession is one session of this node, as far as this node may trust in it: until the time its last acknowledged keep-alive was *sent*
 // plus the TTL, less a margin. It ends once and for ever; a keep-alive that is acknowledged later changes nothing.

@@ -5,16 +5,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/leaseclock"
 )
 
 // Now is the time since boot, counting suspended time (CLOCK_BOOTTIME): the clock of leases.
-func Now() time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic("shim: no CLOCK_BOOTTIME: " + err.Error())
-	}
-	return time.Duration(ts.Nano())
-}
+func Now() time.Duration { return leaseclock.Now() }
 
 // An alarm goes off when a time of the lease clock has come. Unlike a Go timer it does so right after a suspend.
 type alarm struct {

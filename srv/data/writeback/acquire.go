@@ -11,6 +11,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -221,7 +222,8 @@ func (c *Cache) prepare(q *dcpb.DataDelegateRequest, ino file.Ino, ahead bool) (
 		}
 	}
 	q.Id, q.Begin = rand.Uint64()|1<<63, true // as a number of a buffer claim it must differ from the client's
-	return &delegation{id: q.Id, group: group, rows: data.NewCopy(), until: c.cfg.Clock() + trustedFor}, false
+	until := c.cfg.Clock() + leaseclock.Usable(file.DelegationTTL)
+	return &delegation{id: q.Id, group: group, rows: data.NewCopy(), until: until}, false
 }
 
 // install takes in the answer to a request. After an error it is unknown what the delegation has, so it is ended.

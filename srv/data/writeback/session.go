@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
@@ -14,7 +15,6 @@ import (
 )
 
 const (
-	trustedFor     = file.DelegationTTL * 7 / 8 // from when a renewal was sent, so the node stops first
 	idleAfter      = 5 * time.Second            // a session without changes ends
 	maxCopiedBytes = 128 * dc.MiB               // one that has more rows ends
 	retryAfter     = 100 * time.Millisecond
@@ -123,7 +123,7 @@ func (c *Cache) keep(ctx context.Context, s *session, d *delegation) {
 		}
 		c.mu.Lock()
 		if err == nil {
-			d.until = sent + trustedFor
+			d.until = sent + leaseclock.Usable(file.DelegationTTL)
 			c.wakeLocked()
 		}
 		if recalled {
