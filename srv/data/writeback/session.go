@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	idleAfter      = 5 * time.Second            // a session without changes ends
-	maxCopiedBytes = 128 * dc.MiB               // one that has more rows ends
+	idleAfter      = 5 * time.Second // a session without changes ends
+	maxCopiedBytes = 128 * dc.MiB    // one that has more rows ends
 	retryAfter     = 100 * time.Millisecond
 	spaceEvery     = time.Second
 	// publishWithin bounds the wait for buffered writes at a recall. Their commit may be what has caused it.
