@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -89,7 +88,7 @@ func (t *Dirs) Grant(key Key) time.Duration {
 	}
 	keys := []Key{key}
 	for k := key; k.Name != ""; keys = append(keys, k) {
-		k = k.parent()
+		k = k.Parent()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -119,16 +118,11 @@ func (t *Dirs) Grant(key Key) time.Duration {
 	return length
 }
 
-func (k Key) parent() Key {
-	k.Name = k.Name[:max(0, strings.LastIndexByte(k.Name, '/'))]
-	return k
-}
-
 // Shorten makes the next leases short on the directory from which a name is removed. `rm -r` removes that next.
 func (t *Dirs) Shorten(removed Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	dir := removed.parent()
+	dir := removed.Parent()
 	if u, ok := t.dirs[dir]; ok && dir != (Key{}) {
 		u.since = later(u.since, time.Now().Add(-briefUse))
 		t.dirs[dir] = u
@@ -180,7 +174,7 @@ func (t *Dirs) end(keys []Key, err error) {
 			delete(t.changing, k)
 		}
 		if u, ok := t.dirs[k]; ok && !u.until.After(now) { // otherwise this change has not waited, and the next must
-			maps.DeleteFunc(t.dirs, func(dir Key, u use) bool { return k.covers(dir) && !u.until.After(now) })
+			maps.DeleteFunc(t.dirs, func(dir Key, u use) bool { return k.Covers(dir) && !u.until.After(now) })
 		}
 	}
 	if err != nil && (dc.KindOf(err) == dc.Unavailable || dc.KindOf(err) == dc.Interrupted) {

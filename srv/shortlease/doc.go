@@ -4,10 +4,9 @@
 // before it. With a short lease, the leader promises not to propose a change of the value for dc.ShortLease, so the
 // answer to the lookup serves them all. A short lease is never renewed or revoked, and costs no message.
 //
-// A [Table] is the leader's side, and srv/client/shortlease.go the node's. A new leader knows nothing of earlier
-// leases, so its group must set replica.Kind.LeadAfter to at least dc.ShortLease.
+// A [Table] has the short leases, and [Dirs] the longer ones on directories. Both are expiring leases of
+// srv/internal/lease, and decide here only how long they last and when none are granted. A group with a Table must set
+// replica.Kind.LeadAfter to at least dc.ShortLease.
 //
-// [Dirs] has the longer leases on directories.
-//
-// Lock order: Table.mu, then nothing.
+// Table.mu and Dirs.mu are leaves.
 package shortlease
