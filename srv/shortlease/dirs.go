@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/internal/lease"
 	"missingos/storage"
 )
 
@@ -30,23 +31,18 @@ type State interface {
 // Dirs has the directory leases of one term of a leader (docs/design/synthetic.md#directories). They last long enough
 // for the kernel to keep a directory, so only commands that can change a directory wait for them.
 type Dirs struct {
-	state     State
-	ended     <-chan struct{} // closed at the end of the term
-	isDir     func(rd storage.Reader, key Key) bool
-	inherited time.Time // until then, leases of an earlier leader may be valid
+	state State
+	ended <-chan struct{} // closed at the end of the term
+	isDir func(rd storage.Reader, key Key) bool
 
-	mu       sync.Mutex
-	dirs     map[Key]use
-	changing map[Key]int // how many changes of a key are under way
-	resume   time.Time   // no lease is granted before
-	pruned   time.Time
+	mu     sync.Mutex
+	leases *lease.Expiring
+	uses   map[Key]use
+	pruned time.Time
 }
 
-// A use is what the leader knows of a directory.
-type use struct {
-	since, idle time.Time // the start and the end of an unbroken run of leases on the directory itself
-	until       time.Time // when all leases on it and below it have expired
-}
+// A use is an unbroken run of leases on a directory.
+type use struct{ since, idle time.Time }
 
 // earned is the length of the next lease. It is short at first, because a directory that has been used only briefly is
 // often changed or removed next.
@@ -59,10 +55,8 @@ func (u use) earned(now time.Time) time.Duration {
 
 // NewDirs makes the table at the start of a term. isDir tells which keys can be leased; nil means all.
 func NewDirs(state State, ended <-chan struct{}, isDir func(rd storage.Reader, key Key) bool) *Dirs {
-	t := &Dirs{state: state, ended: ended, isDir: isDir, dirs: map[Key]use{}, changing: map[Key]int{}}
-	if t.leasable(Key{}) {
-		t.inherited = time.Now().Add(MaxDirLease)
-	}
+	t := &Dirs{state: state, ended: ended, isDir: isDir, uses: map[Key]use{}}
+	t.leases = lease.NewExpiring(MaxDirLease, t.leasable(Key{}))
 	return t
 }
 
@@ -86,35 +80,22 @@ func (t *Dirs) Grant(key Key) time.Duration {
 	if !t.leasable(key) {
 		return 0
 	}
-	keys := []Key{key}
-	for k := key; k.Name != ""; keys = append(keys, k) {
-		k = k.Parent()
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
 	if now.Sub(t.pruned) > MaxDirLease {
 		t.pruned = now
-		maps.DeleteFunc(t.dirs, func(_ Key, u use) bool { return now.After(later(u.idle, u.until)) })
+		maps.DeleteFunc(t.uses, func(_ Key, u use) bool { return now.After(u.idle) })
 	}
-	for _, k := range keys {
-		_, known := t.dirs[k]
-		if t.changing[k] > 0 || now.Before(t.resume) || !known && len(t.dirs) >= MaxDirs {
-			return 0
-		}
-	}
-	u := t.dirs[key]
+	u, known := t.uses[key]
 	if now.After(u.idle) {
 		u.since = now
 	}
 	length := u.earned(now)
-	u.idle = now.Add(length + idleAfter)
-	t.dirs[key] = u
-	for _, k := range keys {
-		u := t.dirs[k]
-		u.until = later(u.until, now.Add(length))
-		t.dirs[k] = u
+	if !known && len(t.uses) >= MaxDirs || !t.leases.Grant(key, lease.Anybody, time.Time{}, now.Add(length)) {
+		return 0
 	}
+	t.uses[key] = use{u.since, now.Add(length + idleAfter)}
 	return length
 }
 
@@ -122,10 +103,9 @@ func (t *Dirs) Grant(key Key) time.Duration {
 func (t *Dirs) Shorten(removed Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	dir := removed.Parent()
-	if u, ok := t.dirs[dir]; ok && dir != (Key{}) {
-		u.since = later(u.since, time.Now().Add(-briefUse))
-		t.dirs[dir] = u
+	dir, brief := removed.Parent(), time.Now().Add(-briefUse)
+	if u, ok := t.uses[dir]; ok && dir != (Key{}) && u.since.Before(brief) {
+		t.uses[dir] = use{brief, u.idle}
 	}
 }
 
@@ -141,50 +121,37 @@ func (t *Dirs) ChangeUnless(ctx context.Context, keys []Key, harmless func() boo
 	if len(keys) == 0 {
 		return func(error) {}, nil
 	}
-	var free time.Time
-	if time.Now().Before(t.inherited) && slices.ContainsFunc(keys, t.leasable) {
-		free = t.inherited
-	}
 	t.mu.Lock()
-	for _, k := range keys {
-		t.changing[k]++
-		free = later(free, t.dirs[k].until)
-	}
+	c := t.leases.Begin(dc.RequestID{}, keys)
 	t.mu.Unlock()
+	free := c.Free
+	if inherited := t.leases.Inherited(); inherited.After(free) && slices.ContainsFunc(keys, t.leasable) {
+		free = inherited
+	}
 	if wait := time.Until(free); wait > 0 && !harmless() {
 		select {
 		case <-time.After(wait):
 		case <-t.ended:
-			t.end(keys, nil)
+			t.end(c, nil)
 			return nil, dc.Errorf(dc.NotLeader, "wait for directory leases", "", "this node no longer leads the group")
 		case <-ctx.Done():
-			t.end(keys, nil)
+			t.end(c, nil)
 			return nil, dc.Wrap(ctx.Err(), "wait for directory leases", "")
 		}
 	}
-	return func(err error) { t.end(keys, err) }, nil
+	return func(err error) { t.end(c, err) }, nil
 }
 
-func (t *Dirs) end(keys []Key, err error) {
+func (t *Dirs) end(c *lease.Change, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Now()
-	for _, k := range keys {
-		if t.changing[k]--; t.changing[k] == 0 {
-			delete(t.changing, k)
-		}
-		if u, ok := t.dirs[k]; ok && !u.until.After(now) { // otherwise this change has not waited, and the next must
-			maps.DeleteFunc(t.dirs, func(dir Key, u use) bool { return k.Covers(dir) && !u.until.After(now) })
+	now := t.leases.End(c)
+	if !c.Free.After(now) { // otherwise this change has not waited, and the next must
+		for _, k := range c.Leased {
+			maps.DeleteFunc(t.uses, func(dir Key, _ use) bool { return k.Covers(dir) })
 		}
 	}
-	if err != nil && (dc.KindOf(err) == dc.Unavailable || dc.KindOf(err) == dc.Interrupted) {
-		t.resume = now.Add(dc.OpTimeout) // the command may still be applied
+	if outcomeUnknown(err) {
+		t.leases.Pause(now.Add(dc.OpTimeout))
 	}
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }
