@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/jsonfield"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 	"missingos/storage/command"
 )
 
@@ -112,7 +113,7 @@ type KVTxnResult struct {
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
 // table that was dropped meanwhile answers dc.NotFound and forgets the descriptor. Which group has a row it finds out by itself (kv_route.go).
 type KV struct {
-	alive dirCache[uint64, struct{}] // tables that are known not to be dropped
+	alive holder.Expiring[uint64, struct{}] // tables that are known not to be dropped
 
 	c    *Client
 	meta *Meta

@@ -55,9 +55,9 @@ func (k *KV) Tables(ctx context.Context, after string, limit int) ([]Descriptor,
 }
 
 // Alive answers dc.NotFound if a drop of the table has returned, on any node. It believes the table's home for the
-// length of a directory lease, and at least for dc.KVTableLease.
+// length of a directory lease, and at least for that of tableLease.
 func (k *KV) Alive(ctx context.Context, t Descriptor) error {
-	_, _, err := k.alive.get(t.ID, func() (none struct{}, lease time.Duration, _ error) {
+	_, _, err := k.alive.Get(t.ID, func() (none struct{}, lease time.Duration, _ error) {
 		ask := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVStatReply, error) {
 			return c.Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID, DirLease: true})
 		}
@@ -70,7 +70,7 @@ func (k *KV) Alive(ctx context.Context, t Descriptor) error {
 			r.hear(t.Group, map[dc.GroupID]*dcpb.KVStatReply{t.Group: reply})
 		}
 		if reply.Settings != nil { // nodes before 0.7 do not wait when they drop
-			lease = max(dc.KVTableLease, usablePart(time.Duration(reply.DirLeaseNs)))
+			lease = max(tableLease, time.Duration(reply.DirLeaseNs))
 		}
 		return none, lease, nil
 	})
@@ -126,15 +126,17 @@ func (k *KV) bringHome(ctx context.Context, t Descriptor) error {
 
 // freeName waits until no node believes any more that a dropped table is alive.
 func (k *KV) freeName(ctx context.Context, t Descriptor) error {
-	outlastLeases()
+	time.Sleep(tableLease)
 	return k.meta.MarkDropping(ctx, kindTable, t.ID)
 }
 
-func outlastLeases() { time.Sleep(dc.KVTableLease + dc.KVTableLease/10) } // clocks may run at different rates
+// tableLease is the expiring lease that comes with every answer that a table is there. Whoever drops the table waits for
+// all of it. Nodes of 0.12 rely on dc.KVTableLease.
+const tableLease = dc.KVTableLease * 11 / 10
 
 // ForgetTable has meta forget a dropped table whose rows are gone.
 func (k *KV) ForgetTable(ctx context.Context, id uint64) error {
-	outlastLeases()
+	time.Sleep(tableLease)
 	return k.meta.RemoveDescriptor(ctx, kindTable, id)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 	"missingos/storage/command"
 )
 
@@ -35,7 +36,7 @@ type Lock struct {
 	stats   convoys[[]byte, dcpb.LockStatReply]
 	changes convoys[step[command.LockChange], command.LockOutcome]
 
-	dirs    dirCache[string, LockFile]
+	dirs    holder.Expiring[string, LockFile]
 	leasing sync.Map // has the paths for which a directory lease is being asked
 
 	opening chan struct{} // holds a token while nobody opens a session

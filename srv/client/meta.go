@@ -9,13 +9,15 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
-// descriptorTTL is how long a found descriptor is believed without asking again. A stale one is harmless: a dropped table's group answers
+// descriptorLease is the expiring lease that comes with every descriptor. No leader records it, so whoever changes the
+// owner or mode waits for all of it. Nodes of 0.12 rely on 1 s. A drop need not wait: the table's group answers
 // dc.NotFound for its id, and the caller then calls Forget.
-const descriptorTTL = time.Second
+const descriptorLease = 1100 * time.Millisecond
 
-// maxDescriptors bounds each cache of descriptors or directories; at the bound it is emptied.
+// maxDescriptors bounds the cache of topics' layouts; at the bound it is emptied.
 const maxDescriptors = 4096
 
 // Descriptor names a table or topic.
@@ -34,7 +36,7 @@ type Descriptor struct {
 // Meta is the client of the meta group: descriptors of tables and topics, marks of nodes. It is safe for concurrent use.
 type Meta struct {
 	c     *Client
-	cache *dirCache[descriptorName, Descriptor]
+	cache *holder.Expiring[descriptorName, Descriptor]
 }
 
 // A descriptorName has a name or an id.
@@ -45,7 +47,7 @@ type descriptorName struct {
 
 // NewMeta makes the meta group's client.
 func NewMeta(c *Client) *Meta {
-	return &Meta{c: c, cache: &dirCache[descriptorName, Descriptor]{}}
+	return &Meta{c: c, cache: &holder.Expiring[descriptorName, Descriptor]{}}
 }
 
 // CreateDescriptor names a new table or topic for the caller; dc.Exists if the name is taken.
@@ -63,7 +65,7 @@ func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uin
 		return Descriptor{}, err
 	}
 	d := descriptorOf(reply.Descriptor_)
-	m.cache.put(descriptorName{kind: kind, name: name}, d, asked, descriptorTTL)
+	m.cache.Put(descriptorName{kind: kind, name: name}, d, asked, descriptorLease)
 	return d, nil
 }
 
@@ -77,7 +79,7 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 }
 
 func (m *Meta) find(ctx context.Context, key descriptorName) (Descriptor, error) {
-	d, _, err := m.cache.get(key, func() (Descriptor, time.Duration, error) {
+	d, _, err := m.cache.Get(key, func() (Descriptor, time.Duration, error) {
 		var reply *dcpb.MetaDescriptorReply
 		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 			r := &dcpb.MetaDescriptorRequest{Header: h, Kind: key.kind, Name: key.name, Id: key.id}
@@ -85,16 +87,16 @@ func (m *Meta) find(ctx context.Context, key descriptorName) (Descriptor, error)
 			return err
 		}
 		if err := m.c.Query(ctx, dc.MetaGroup, ask); err != nil {
-			m.cache.forget(key)
+			m.cache.Forget(key)
 			return Descriptor{}, 0, err
 		}
-		return descriptorOf(reply.Descriptor_), descriptorTTL, nil
+		return descriptorOf(reply.Descriptor_), descriptorLease, nil
 	})
 	return d, err
 }
 
 // Forget drops a name from the cache, after the group has said that the id is stale.
-func (m *Meta) Forget(kind, name string) { m.cache.forget(descriptorName{kind: kind, name: name}) }
+func (m *Meta) Forget(kind, name string) { m.cache.Forget(descriptorName{kind: kind, name: name}) }
 
 // ListDescriptors gives up to limit (at most dc.MaxScanPage, also if limit is 0) descriptors in name order, strictly after a name ("" for the start).
 func (m *Meta) ListDescriptors(ctx context.Context, kind, after string, limit int) ([]Descriptor, error) {
@@ -132,7 +134,7 @@ func (m *Meta) RemoveDescriptor(ctx context.Context, kind string, id uint64) err
 }
 
 func (m *Meta) forgetID(kind string, id uint64) {
-	m.cache.forgetIf(func(d Descriptor) bool { return d.Kind == kind && d.ID == id })
+	m.cache.ForgetIf(func(d Descriptor) bool { return d.Kind == kind && d.ID == id })
 }
 
 func descriptorOf(d *dcpb.MetaDescriptor) Descriptor {

@@ -32,6 +32,6 @@ func (m *Meta) SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint32
 	if err != nil {
 		return Descriptor{}, err
 	}
-	time.Sleep(descriptorTTL + descriptorTTL/10) // clocks may run at different rates
+	time.Sleep(descriptorLease)
 	return descriptorOf(reply.Descriptor_), nil
 }

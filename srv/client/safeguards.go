@@ -92,7 +92,7 @@ func (t *Topics) StatIn(ctx context.Context, g dc.GroupID, topic uint64) (*dcpb.
 
 // ReportTrashed has meta free a table's name and list it in the trash, for the leader of its home.
 func (k *KV) ReportTrashed(ctx context.Context, report *command.MetaEnterTrash) error {
-	outlastLeases()
+	time.Sleep(tableLease)
 	return k.c.reportTrashed(ctx, report)
 }
 
@@ -132,7 +132,7 @@ func (t *Topics) EndTrash(ctx context.Context, d *command.MetaDescriptor) error 
 // awaitEnd returns the command for a home once no node has the id cached under an earlier name. Otherwise a write that
 // is meant for a new table of that name could go to the restored one.
 func awaitEnd(ctx context.Context, d *command.MetaDescriptor) (_ *command.EndTrash, err error) {
-	if d.Trash.GetRenamed() && !retry.Sleep(ctx, descriptorTTL+descriptorTTL/10) {
+	if d.Trash.GetRenamed() && !retry.Sleep(ctx, descriptorLease) {
 		err = ctx.Err()
 	}
 	return &command.EndTrash{Id: d.Id, Drops: d.Drops, Restore: !d.Dropping}, err

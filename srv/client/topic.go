@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 	"missingos/storage/command"
 )
 
@@ -45,8 +46,8 @@ type Topics struct {
 	pending   *semaphore.Weighted // bytes being published
 	publishes convoys[*packing, int64]
 
-	leasedTopics dirCache[uint64, TopicSettings]
-	leasedGroups dirCache[groupName, GroupSettings]
+	leasedTopics holder.Expiring[uint64, TopicSettings]
+	leasedGroups holder.Expiring[groupName, GroupSettings]
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout

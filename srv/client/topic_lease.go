@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 )
 
 type groupName struct {
@@ -17,14 +18,14 @@ type groupName struct {
 // need be. The other settings are zero, because their changes do not wait for leases. The caller must check search
 // permission on the topic before it shows them.
 func (t *Topics) LeasedSettings(ctx context.Context, d Descriptor) (TopicSettings, error) {
-	s, _, err := t.leasedTopics.get(d.ID, func() (TopicSettings, time.Duration, error) {
+	s, _, err := t.leasedTopics.Get(d.ID, func() (TopicSettings, time.Duration, error) {
 		reply, err := t.stat(ctx, d, d.Group, statOptions{dirLease: true})
 		if err != nil {
 			return TopicSettings{}, 0, err
 		}
 		s := t.learnLayout(d, reply.State.Settings).settings()
 		s = TopicSettings{Partitions: s.Partitions, Framing: s.Framing, HoldUnterminated: s.HoldUnterminated}
-		return s, usablePart(time.Duration(reply.DirLeaseNs)), nil
+		return s, time.Duration(reply.DirLeaseNs), nil
 	})
 	return s, wrap(err, "topic.lookup", d.Name)
 }
@@ -32,7 +33,7 @@ func (t *Topics) LeasedSettings(ctx context.Context, d Descriptor) (TopicSetting
 // UnchangedUntil returns a time before which no drop, chmod or chown of the topic returns. It asks nobody:
 // [Topics.Topic] and [Topics.LeasedSettings] extend the time, which may be zero.
 func (t *Topics) UnchangedUntil(d Descriptor) time.Time {
-	_, until := t.leasedTopics.peek(d.ID)
+	_, until := t.leasedTopics.Peek(d.ID)
 	return t.unchangedUntil(d, until)
 }
 
@@ -50,9 +51,9 @@ func (t *Topics) LeasedGroup(ctx context.Context, d Descriptor, group string) (G
 		s, err := t.GroupSettings(ctx, d, group)
 		return s, time.Time{}, err
 	}
-	s, until, err := t.leasedGroups.get(groupName{d.ID, group}, func() (GroupSettings, time.Duration, error) {
+	s, until, err := t.leasedGroups.Get(groupName{d.ID, group}, func() (GroupSettings, time.Duration, error) {
 		reply, err := t.stat(ctx, d, d.Group, statOptions{dirLease: true, group: group})
-		return groupSettingsOf(reply.GetGroup()), usablePart(time.Duration(reply.GetDirLeaseNs())), err
+		return groupSettingsOf(reply.GetGroup()), time.Duration(reply.GetDirLeaseNs()), err
 	})
 	return s, t.unchangedUntil(d, until), wrap(err, "topic.group", groupPath(d, group))
 }
@@ -64,5 +65,5 @@ func (t *Topics) LeasedStat(ctx context.Context, d Descriptor) (TopicStat, time.
 	if err != nil || !leased {
 		return st, time.Time{}, err
 	}
-	return st, asked.Add(usablePart(dc.ShortLease)), nil
+	return st, asked.Add(leaseclock.Usable(dc.ShortLease)), nil
 }
