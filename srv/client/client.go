@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 	"missingos/srv/rpc"
 )
 
@@ -78,7 +79,7 @@ type Client struct {
 	window *window
 	*routes
 
-	shortLeases *shortLeases
+	shortLeases *holder.Short[shortAnswer]
 	ends        *pendingEnds
 }
 
@@ -108,7 +109,7 @@ func New(cfg Config) *Client {
 	known := &routes{leaders: map[dc.GroupID]dc.NodeID{}, searches: map[dc.GroupID]*search{}}
 	return &Client{
 		cfg: cfg, window: newWindow(randomID(), dc.MaxInFlightPerClient), routes: known,
-		shortLeases: &shortLeases{}, ends: &pendingEnds{},
+		shortLeases: &holder.Short[shortAnswer]{}, ends: &pendingEnds{},
 	}
 }
 
@@ -146,7 +147,9 @@ func (c *Client) Mutate(ctx context.Context, g dc.GroupID, call Call) error {
 		h.Fence = rpc.FenceHeader(f)
 	}
 	h.Client, h.Seq, h.Done, h.IssuedMs = c.window.client, seq, c.window.done(), c.Clock()
-	c.shortLeases.giveUpGroup(ctx, h)
+	if ctx.Value(ownKeysKey{}) == nil {
+		c.shortLeases.GiveUpGroup(h.Seq, g)
+	}
 	return c.onLeader(ctx, g, h, call)
 }
 

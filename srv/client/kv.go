@@ -285,7 +285,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 		alone := func() (*KVRow, error) {
 			ctx := withOwnKeys(ctx)
 			reply, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-				k.c.shortLeases.giveUp(h, t.ID, key)
+				k.c.shortLeases.GiveUp(h.Seq, t.ID, key)
 				return c.Put(ctx, &dcpb.KVPutRequest{
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
@@ -516,7 +516,7 @@ func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []step[com
 			if p == nil { // without a key it is refused
 				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
 			}
-			k.c.shortLeases.giveUp(h, key.table, string(all[i].Key))
+			k.c.shortLeases.GiveUp(h.Seq, key.table, string(all[i].Key))
 		}
 		return c.Puts(ctx, &dcpb.KVPutsRequest{
 			Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}, Replacements: replacements,

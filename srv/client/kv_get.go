@@ -16,7 +16,7 @@ func (k *KV) get(
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		with := convoyKeyOf(ctx, t.ID, l.groupOf(key))
 		with.values, with.shortLease = value, at == 0 && perm == nil && wantsShortLease(ctx)
-		if leased := k.c.shortLeases.find(with, key); leased != nil {
+		if leased, ok := k.c.shortLeased(with, key); ok {
 			reply = leased.row
 			return nil
 		}
@@ -28,7 +28,7 @@ func (k *KV) get(
 				ShortLease: lease.wire, Ends: lease.ends.list(),
 			})
 			lease.ends.sent(err)
-			k.c.shortLeases.keep(shortLease{leaseRequest: lease, name: key, row: reply})
+			lease.keep(key, shortAnswer{row: reply})
 			return reply, err
 		}
 		alone := func() (*dcpb.KVGetReply, error) { return kvCall(ctx, k.c.Query, with.group, send) }
@@ -62,7 +62,7 @@ func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) 
 		})
 		lease.ends.sent(err)
 		for i, r := range reply.GetRows() {
-			k.c.shortLeases.keep(shortLease{leaseRequest: lease, name: string(asked[i]), row: r})
+			lease.keep(string(asked[i]), shortAnswer{row: r})
 		}
 		return reply, err
 	}

@@ -170,7 +170,7 @@ func (l *Lock) stat(ctx context.Context, path string, value, leased bool) (LockF
 	}
 	with := convoyKeyOf(ctx, 0, g)
 	with.values, with.shortLease = value, leased
-	if lease := l.c.shortLeases.find(with, path); lease != nil {
+	if lease, ok := l.c.shortLeased(with, path); ok {
 		return lockFile(lease.file.File), 0, nil
 	}
 	wait := false
@@ -181,7 +181,7 @@ func (l *Lock) stat(ctx context.Context, path string, value, leased bool) (LockF
 				Header: h, Path: path, Value: value, Wait: wait, ShortLease: lease.wire, Ends: lease.ends.list(),
 			})
 			lease.ends.sent(err)
-			l.c.shortLeases.keep(shortLease{leaseRequest: lease, name: path, file: reply})
+			lease.keep(path, shortAnswer{file: reply})
 			return reply, err
 		})
 	}
@@ -203,7 +203,7 @@ func (l *Lock) sendStats(ctx context.Context, key convoyKey, paths func() [][]by
 		})
 		lease.ends.sent(err)
 		for i, r := range reply.GetFiles() {
-			l.c.shortLeases.keep(shortLease{leaseRequest: lease, name: string(asked[i]), file: r})
+			lease.keep(string(asked[i]), shortAnswer{file: r})
 		}
 		return reply, err
 	})
@@ -284,7 +284,7 @@ func (l *Lock) putAlone(ctx context.Context, p *command.LockPut) (*command.LockO
 		guard = &dcpb.LockGuard{Path: g.Path, Session: g.Session, Owner: g.Owner}
 	}
 	out, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
-		l.c.shortLeases.giveUp(h, 0, p.Path)
+		l.c.shortLeases.GiveUp(h.Seq, 0, p.Path)
 		return c.Put(ctx, &dcpb.LockPutRequest{
 			Header: h, Path: p.Path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: p.IfVersion, IfCreated: p.IfCreated, Guard: guard, Mode: p.Mode,
 			Replacement: replacementOf(ctx).ident(),

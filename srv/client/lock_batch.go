@@ -40,9 +40,9 @@ func (l *Lock) sendChanges(ctx context.Context, _ convoyKey, changes func() []st
 			case c == nil:
 				all[i] = &command.LockChange{}
 			case c.Put != nil:
-				l.c.shortLeases.giveUp(h, 0, c.Put.Path)
+				l.c.shortLeases.GiveUp(h.Seq, 0, c.Put.Path)
 			case c.Release.GetEphemeral():
-				l.c.shortLeases.giveUp(h, 0, c.Release.Path)
+				l.c.shortLeases.GiveUp(h.Seq, 0, c.Release.Path)
 			}
 		}
 		res, err := c.Batch(ctx, &dcpb.LockBatchRequest{
