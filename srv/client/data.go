@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 // A BlockStore is this node's own block store.
@@ -54,7 +55,6 @@ type Data struct {
 	keeper  atomic.Pointer[file.Keeper]
 	holder  atomic.Pointer[file.ClaimHolder]
 	overlay atomic.Pointer[Overlay]
-	buffers atomic.Uint64 // counts grants of file.ClaimBuffer
 	written atomic.Uint64 // counts a worker's blocks
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
@@ -95,7 +95,7 @@ func (d *Data) Close() {
 	d.locks.close()
 	var closing sync.WaitGroup
 	for i := range d.groups {
-		closing.Go(d.groups[i].leases.close)
+		closing.Go(d.groups[i].leases.Close)
 	}
 	closing.Wait()
 	d.writes.Wait()
@@ -116,14 +116,14 @@ func (d *Data) query(ctx context.Context, ino file.Ino, call dataCall) error {
 }
 
 // ask is query for an answer that may be kept: in that cache, by that ticket.
-func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *fileCache, t ticket, err error) {
+func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *holder.Cache, t holder.Ticket, err error) {
 	err = d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
-		cache, t = g.cache, g.cache.ask(ino)
+		cache, t = g.cache, g.cache.Ask(ino)
 		if d.overlayOf(ino) != nil && ctx.Value(forChildren{}) == nil {
-			t = ticket{} // the leader then recalls it
+			t = holder.Ticket{} // the leader then recalls it
 		}
 		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-			h.Hold = t.hold()
+			h.Hold = t.Hold()
 			return call(ctx, s, h)
 		})
 	})
@@ -132,18 +132,18 @@ func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *fil
 
 // change runs a mutation about inos on the leader of the first one's group and gives what it answers with. The caller ends own, whatever the error.
 // Of inodes in other groups this node hears as any other does.
-func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (own *ownChange, out *dcpb.DataAttrReply, err error) {
+func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (own *holder.Change, out *dcpb.DataAttrReply, err error) {
 	err = d.follow(ctx, inos[0].Slot(), func(ctx context.Context, g *dataGroup) error {
 		if own != nil {
-			own.end(nil, dc.WrongEpoch, nil)
+			own.End(nil, dc.WrongEpoch, nil)
 		}
-		own = g.cache.begin(inos...)
-		d.tell(func(k file.Keeper) { k.Changing(ctx, own.inos) })
+		own = g.cache.Begin(inos...)
+		d.tell(func(k file.Keeper) { k.Changing(ctx, own.Inos) })
 		id, err := g.find(ctx)
 		if err != nil {
 			return err
 		}
-		hold := own.hold()
+		hold := own.Hold()
 		return d.c.Mutate(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 			ctx, cancel, err := whileLocked(ctx)
 			if err != nil {
@@ -176,23 +176,12 @@ func whileLeased(ctx context.Context) (context.Context, context.CancelFunc, erro
 	return ctx, cancel, nil
 }
 
-func attrOf(a *dcpb.DataAttr) file.Attr {
-	return file.Attr{
-		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
-		Layout: file.Layout(a.GetLayout()),
-		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
-		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(), Quotas: file.NewQuotas(a.GetQuotas()),
-		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
-		Settings: a.GetSettings().Settings(),
-	}
-}
-
 // Lookup finds what a name in a directory names. Like Stat, Open, List and Readlink it answers from memory under a lease, then
 // without a check of permissions: the kernel has made it.
 func (d *Data) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
 	for left := lookAgain; ; left-- {
 		a, err := d.lookup(ctx, dir, name)
-		if err != nil || !bare(a) {
+		if err != nil || !holder.Bare(a) {
 			return a, err
 		}
 		a, err = d.Stat(ctx, a.Ino, 0)
@@ -205,16 +194,13 @@ func (d *Data) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr
 // lookAgain is how often a name is looked up anew whose inode has lost it before its group was asked.
 const lookAgain = 8
 
-// bare tells that only the inode's number is known: the directory's group could not say more.
-func bare(a file.Attr) bool { return a.Mode == 0 }
-
 func (d *Data) lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
 	if o := d.overlayOf(dir); o != nil {
 		if ino, held, err := o.Lookup(ctx, dir, name); held {
 			return file.Attr{Ino: ino}, err
 		}
 	}
-	if a, absent, known := d.cacheOf(dir).lookup(dir, name); absent {
+	if a, absent, known := d.cacheOf(dir).Lookup(dir, name); absent {
 		return a, dc.Errorf(dc.NotFound, "lookup", name, "")
 	} else if known {
 		return a, nil
@@ -228,11 +214,11 @@ func (d *Data) lookup(ctx context.Context, dir file.Ino, name string) (file.Attr
 		return file.Attr{}, err
 	}
 	if out.Absent {
-		cache.found(t, out.Grant, dir, name, nil)
+		cache.Found(t, out.Grant, dir, name, nil)
 		return file.Attr{}, dc.Errorf(dc.NotFound, "lookup", name, "")
 	}
-	a := attrOf(out.Attr)
-	cache.found(t, out.Grant, dir, name, &a)
+	a := out.Attr.FileAttr()
+	cache.Found(t, out.Grant, dir, name, &a)
 	return a, nil
 }
 
@@ -244,7 +230,7 @@ func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr
 		}
 	}
 	if access == 0 {
-		if a, known := d.cacheOf(ino).stat(ino); known {
+		if a, known := d.cacheOf(ino).Stat(ino); known {
 			return a, nil
 		}
 	}
@@ -256,22 +242,22 @@ func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr
 	if err != nil {
 		return file.Attr{}, err
 	}
-	a := attrOf(out.Attr)
-	cache.heard(t, out.Grant, a, nil)
+	a := out.Attr.FileAttr()
+	cache.Heard(t, out.Grant, a, nil)
 	return a, nil
 }
 
 // List reads up to limit entries of a directory whose names come after a name ("" for the start); fewer than limit are the last.
 func (d *Data) List(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error) {
 	page, err := d.listOverlaid(ctx, dir, after, limit)
-	if err != nil || !slices.ContainsFunc(page, func(e file.Entry) bool { return bare(e.Attr) }) {
+	if err != nil || !slices.ContainsFunc(page, func(e file.Entry) bool { return holder.Bare(e.Attr) }) {
 		return page, err
 	}
 	if err := d.complete(ctx, dir, page); err != nil {
 		return nil, err
 	}
 	full, last := len(page) == limit, page[len(page)-1].Name
-	if page = slices.DeleteFunc(page, func(e file.Entry) bool { return bare(e.Attr) }); !full || len(page) == limit {
+	if page = slices.DeleteFunc(page, func(e file.Entry) bool { return holder.Bare(e.Attr) }); !full || len(page) == limit {
 		return page, nil
 	}
 	rest, err := d.List(ctx, dir, last, limit-len(page))
@@ -286,7 +272,7 @@ func (d *Data) complete(ctx context.Context, dir file.Ino, page []file.Entry) er
 	var g errgroup.Group
 	g.SetLimit(statsAtOnce)
 	for i, e := range page {
-		if !bare(e.Attr) {
+		if !holder.Bare(e.Attr) {
 			continue
 		}
 		g.Go(func() (err error) {
@@ -303,7 +289,7 @@ func (d *Data) complete(ctx context.Context, dir file.Ino, page []file.Entry) er
 }
 
 func (d *Data) list(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error) {
-	if page, known := d.cacheOf(dir).list(dir, after, limit); known {
+	if page, known := d.cacheOf(dir).List(dir, after, limit); known {
 		return page, nil
 	}
 	var out *dcpb.DataListReply
@@ -316,15 +302,15 @@ func (d *Data) list(ctx context.Context, dir file.Ino, after string, limit int) 
 	}
 	entries := make([]file.Entry, 0, len(out.Entries))
 	for _, e := range out.Entries {
-		entries = append(entries, file.Entry{Name: string(e.Name), Attr: attrOf(e.Attr)})
+		entries = append(entries, file.Entry{Name: string(e.Name), Attr: e.Attr.FileAttr()})
 	}
-	cache.listed(t, out.Grant, dir, after, entries, len(entries) < limit)
+	cache.Listed(t, out.Grant, dir, after, entries, len(entries) < limit)
 	return entries, nil
 }
 
 // Readlink reads a symbolic link.
 func (d *Data) Readlink(ctx context.Context, ino file.Ino) ([]byte, error) {
-	if target, known := d.cacheOf(ino).readlink(ino); known {
+	if target, known := d.cacheOf(ino).Readlink(ino); known {
 		return target, nil
 	}
 	var out *dcpb.DataReadlinkReply
@@ -335,7 +321,7 @@ func (d *Data) Readlink(ctx context.Context, ino file.Ino) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	cache.heardTarget(t, out.Grant, ino, out.Target)
+	cache.HeardTarget(t, out.Grant, ino, out.Target)
 	return out.Target, nil
 }
 
@@ -347,7 +333,7 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable, Claim: uint32(m.Claim),
 	}
 	group := &d.groups[d.GroupOf(m.Dir.Slot())]
-	generation := group.cache.generation.Load()
+	generation := group.cache.Generation()
 	if m.Open {
 		q.Session, q.Opened = d.session, d.beginMake()
 		defer d.endMake(q.Opened)
@@ -357,24 +343,24 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 		return s.Make(ctx, q)
 	})
 	if err != nil {
-		own.end(nil, err, nil)
+		own.End(nil, err, nil)
 		return file.Attr{}, false, err
 	}
 	if m.Open {
 		d.nextOpen(file.Ino(out.Attr.Ino))
 	}
-	if own.cache == group.cache {
-		group.granted(generation, file.Ino(out.Attr.Ino), m.Claim, out.ClaimSerial)
+	if own.Cache == group.cache {
+		group.leases.Granted(generation, file.Ino(out.Attr.Ino), m.Claim, out.ClaimSerial)
 	}
 	if m.Nameless {
-		own.end(out, nil, nil)
+		own.End(out, nil, nil)
 	} else {
-		own.end(out, nil, nil, named{dir: m.Dir, name: m.Name, ino: file.Ino(out.Attr.Ino)})
+		own.End(out, nil, nil, holder.Name{Dir: m.Dir, Name: m.Name, Ino: file.Ino(out.Attr.Ino)})
 	}
-	if a = attrOf(out.Attr); a.IsDir() && !out.Existed {
-		own.cache.madeDir(a)
+	if a = out.Attr.FileAttr(); a.IsDir() && !out.Existed {
+		own.Cache.MadeDir(a)
 	}
-	if m.Open && out.Existed && d.cacheOf(a.Ino) != own.cache { // its own group must know that it is open
+	if m.Open && out.Existed && d.cacheOf(a.Ino) != own.Cache { // its own group must know that it is open
 		defer d.Closed(a.Ino)
 		if _, err := d.Open(ctx, a.Ino, 0); err != nil {
 			return file.Attr{}, false, err
@@ -390,13 +376,13 @@ func (d *Data) Link(ctx context.Context, ino, dir file.Ino, name string) (file.A
 		q.Header = h
 		return s.Link(ctx, q)
 	})
-	own.end(out, err, nil, named{dir: dir, name: name, ino: ino})
-	return attrOf(out.GetAttr()), err
+	own.End(out, err, nil, holder.Name{Dir: dir, Name: name, Ino: ino})
+	return out.GetAttr().FileAttr(), err
 }
 
 // Unlink removes a name, or with rmdir an empty directory. gone is the inode whose last name it was, or 0.
 func (d *Data) Unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
-	return d.remove(ctx, dcpb.DataClient.Unlink, []file.Ino{dir, d.cacheOf(dir).named(dir, name)}, dir, name, rmdir)
+	return d.remove(ctx, dcpb.DataClient.Unlink, []file.Ino{dir, d.cacheOf(dir).Named(dir, name)}, dir, name, rmdir)
 }
 
 // RemoveTree removes a name of any kind; what is below it the leader removes afterwards, as far as the caller may. gone is as of [Data.Unlink].
@@ -418,7 +404,7 @@ func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir fi
 		q.Header = h
 		return call(s, ctx, q)
 	})
-	own.end(out, err, nil, named{dir: dir, name: name, ino: 0})
+	own.End(out, err, nil, holder.Name{Dir: dir, Name: name, Ino: 0})
 	return file.Ino(out.GetGone()), err
 }
 
@@ -428,7 +414,7 @@ func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir fil
 		Parent: uint64(dir), Name: []byte(name), NewParent: uint64(newDir), NewName: []byte(newName), Flags: flags, Now: d.now(),
 		Discard: dcpb.NewDataDiscard(file.DiscardOf(ctx)),
 	}
-	moved, replaced := d.cacheOf(dir).named(dir, name), d.cacheOf(newDir).named(newDir, newName)
+	moved, replaced := d.cacheOf(dir).Named(dir, name), d.cacheOf(newDir).Named(newDir, newName)
 	inos := []file.Ino{dir, newDir, moved, replaced}
 	if d.GroupOf(newDir.Slot()) < d.GroupOf(dir.Slot()) { // renames in both directions take turns in one group, and do not refuse each other in two
 		inos[0], inos[1] = newDir, dir
@@ -437,7 +423,7 @@ func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir fil
 		q.Header = h
 		return s.Rename(ctx, q)
 	})
-	own.end(out, err, nil, own.cache.moves(q, file.Ino(out.GetAttr().GetIno()), replaced)...)
+	own.End(out, err, nil, own.Cache.Moves(q, file.Ino(out.GetAttr().GetIno()), replaced)...)
 	return file.Ino(out.GetGone()), err
 }
 
@@ -450,8 +436,8 @@ func (d *Data) SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file.
 		q.Header = h
 		return s.SetAttr(ctx, q)
 	})
-	own.end(out, err, nil)
-	return attrOf(out.GetAttr()), err
+	own.End(out, err, nil)
+	return out.GetAttr().FileAttr(), err
 }
 
 // Xattr reads an extended attribute; dc.NoAttr if there is none.
@@ -479,7 +465,7 @@ func (d *Data) SetXattr(ctx context.Context, ino file.Ino, name string, value []
 	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		return s.SetXattr(ctx, &dcpb.DataSetXattrRequest{Header: h, Ino: uint64(ino), Name: []byte(name), Value: value, Flags: flags})
 	})
-	own.end(out, err, nil)
+	own.End(out, err, nil)
 	return err
 }
 
@@ -488,6 +474,6 @@ func (d *Data) RemoveXattr(ctx context.Context, ino file.Ino, name string) error
 	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		return s.RemoveXattr(ctx, &dcpb.DataXattrRequest{Header: h, Ino: uint64(ino), Name: []byte(name)})
 	})
-	own.end(out, err, nil)
+	own.End(out, err, nil)
 	return err
 }

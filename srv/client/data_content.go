@@ -10,16 +10,17 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 // Open checks that the caller may open ino with access (bits of access(2)), notes it as open on this node until [Data.Closed], and gives
 // the beginning of its content.
 func (d *Data) Open(ctx context.Context, ino file.Ino, access uint32) (file.Content, error) {
 	number, again := d.nextOpen(ino) // before it is known from memory: a revocation tells the leader of it
-	if c, known := d.cacheOf(ino).read(ino); known {
+	if c, known := d.cacheOf(ino).Read(ino); known {
 		return c, nil
 	}
-	ahead := d.cacheOf(ino).wantsAhead(ino)
+	ahead := d.cacheOf(ino).WantsAhead(ino)
 	var out *dcpb.DataContentReply
 	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Open(ctx, &dcpb.DataOpenRequest{Header: h, Ino: uint64(ino), Access: access, Session: d.session, Opened: number, Again: again, Ahead: ahead})
@@ -29,7 +30,13 @@ func (d *Data) Open(ctx context.Context, ino file.Ino, access uint32) (file.Cont
 		d.Closed(ino)
 		return file.Content{}, err
 	}
-	cache.heardAhead(t, out)
+	var files []file.Content
+	for _, m := range out.Ahead {
+		if c, err := contentOf(m); err == nil {
+			files = append(files, c)
+		}
+	}
+	cache.HeardAhead(t, out.Grant, files)
 	return keepContent(cache, t, out)
 }
 
@@ -146,16 +153,16 @@ func (d *Data) content(ctx context.Context, ino file.Ino, from int64, limit uint
 	return keepContent(cache, t, out)
 }
 
-func keepContent(cache *fileCache, t ticket, out *dcpb.DataContentReply) (file.Content, error) {
+func keepContent(cache *holder.Cache, t holder.Ticket, out *dcpb.DataContentReply) (file.Content, error) {
 	c, err := contentOf(out)
 	if err == nil {
-		cache.heard(t, out.Grant, c.Attr, &c)
+		cache.Heard(t, out.Grant, c.Attr, &c)
 	}
 	return c, err
 }
 
 func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
-	c := file.Content{Attr: attrOf(out.Attr), InlineOff: out.InlineOff, Inline: out.Inline, From: out.From, To: out.To, Few: out.Few}
+	c := file.Content{Attr: out.Attr.FileAttr(), InlineOff: out.InlineOff, Inline: out.Inline, From: out.From, To: out.To, Few: out.Few}
 	for _, e := range out.Extents {
 		id, err := file.ParseBlockID(e.Block)
 		if err != nil {
@@ -174,7 +181,7 @@ func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
 // outcome is unknown: the same change may be made again, with new blocks.
 func (d *Data) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
 	out, err := d.commit(ctx, c, commitRequest(c))
-	return attrOf(out.GetAttr()), err
+	return out.GetAttr().FileAttr(), err
 }
 
 // CommitTimes is [Data.Commit], and sets the times of a as well, of which Mtime must be given, if that can be done in one command: set tells.
@@ -182,7 +189,7 @@ func (d *Data) CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (
 	q := commitRequest(c)
 	q.Mtime, q.SetAtime, q.SetMtime = cmp.Or(c.Mtime, d.now()), a.Atime, a.Mtime
 	out, err := d.commit(ctx, c, q)
-	return attrOf(out.GetAttr()), out.GetTimesSet(), err
+	return out.GetAttr().FileAttr(), out.GetTimesSet(), err
 }
 
 func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
@@ -214,8 +221,8 @@ func (d *Data) commit(ctx context.Context, c file.Commit, q *dcpb.DataCommitRequ
 		q.Header = h
 		return s.Commit(ctx, q)
 	})
-	a := attrOf(out.GetAttr())
-	own.end(out, err, func(before *file.Content) *file.Content { return before.After(&c, a) })
+	a := out.GetAttr().FileAttr()
+	own.End(out, err, func(before *file.Content) *file.Content { return before.After(&c, a) })
 	return out, err
 }
 
@@ -233,8 +240,8 @@ func (d *Data) Append(ctx context.Context, a file.Append) (at file.Attr, off int
 		q.Header = h
 		return s.Append(ctx, q)
 	})
-	own.end(out, err, nil)
-	return attrOf(out.GetAttr()), out.GetOffset(), err
+	own.End(out, err, nil)
+	return out.GetAttr().FileAttr(), out.GetOffset(), err
 }
 
 func locationMessage(l file.Location) *dcpb.DataLocation {
@@ -336,6 +343,6 @@ func (d *Data) Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, 
 		q.Header = h
 		return s.Clone(ctx, q)
 	})
-	own.end(out, err, nil)
-	return out.GetOffset(), attrOf(out.GetAttr()), err
+	own.End(out, err, nil)
+	return out.GetOffset(), out.GetAttr().FileAttr(), err
 }

@@ -54,7 +54,7 @@ func TestLeasesAreGivenUpBeforeTheirConnectionIsReplaced(t *testing.T) {
 		d := NewData(New(Config{Node: 3, Nodes: f, Directory: f}), DataConfig{})
 		defer d.Close()
 		d.SetKeeper(f)
-		d.first().leases.want()
+		d.Leased(file.Root) // the first question makes it connect
 		if !<-f.replaced {
 			t.Error("the keeper has not been told")
 		}

@@ -12,12 +12,3 @@ func (d *Data) Moved() <-chan file.Ino { return d.movedDirs }
 
 // Path gives a name of an inode below the root, or "" if the caller could not find one.
 func (d *Data) Path(ctx context.Context, ino file.Ino) string { return d.path(ctx, ino) }
-
-func (d *Data) heardMoved(dirs []uint64) {
-	for _, dir := range dirs {
-		select {
-		case d.movedDirs <- file.Ino(dir):
-		default:
-		}
-	}
-}

@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 // A dataGroup is what this node has of one data group. One that is never asked costs a few empty maps.
@@ -22,19 +23,20 @@ type dataGroup struct {
 	d      *Data
 	number int
 	name   string
-	cache  *fileCache
-	leases leaseKeeper
-	claims groupClaims
+	cache  *holder.Cache
+	leases *holder.Files
 
 	used, inodes atomic.Int64 // as it last told
 }
 
 func (g *dataGroup) init(d *Data, number int) {
 	g.d, g.number, g.name = d, number, dc.KindData+"/"+strconv.Itoa(number)
-	g.leases.init(d, g)
-	g.cache = newFileCache(d.cfg.Clock, g.leases.want, func(ino file.Ino) bool {
-		return d.GroupOf(ino.Slot()) != number || d.overlayOf(ino) != nil
+	g.leases = holder.NewFiles(holder.FilesConfig{
+		Node: d.c.Node(), Session: d.session, Clock: d.cfg.Clock, Mount: g,
+		Stream: g.leader(d.c.Stream), Query: g.leader(d.c.Query),
+		Apart: func(ino file.Ino) bool { return d.GroupOf(ino.Slot()) != number || d.overlayOf(ino) != nil },
 	})
+	g.cache = g.leases.Cache
 }
 
 // find gives the group's id. Whoever has its number has that from another group, so it exists, and this node is about to hear of it.
@@ -140,7 +142,7 @@ func (d *Data) GroupOf(slot uint16) int {
 // first is data/0, which knows how many groups there are, and has the locks of all files.
 func (d *Data) first() *dataGroup { return &d.groups[0] }
 
-func (d *Data) cacheOf(ino file.Ino) *fileCache { return d.groups[d.GroupOf(ino.Slot())].cache }
+func (d *Data) cacheOf(ino file.Ino) *holder.Cache { return d.groups[d.GroupOf(ino.Slot())].cache }
 
 // follow runs call, at least once, on the group that has a slot, and again as long as that answers dc.WrongEpoch: then nothing was done, nor will be under that request id.
 func (d *Data) follow(ctx context.Context, slot uint16, call func(context.Context, *dataGroup) error) error {

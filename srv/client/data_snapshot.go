@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 // TakeSnapshot takes the snapshot s.Name of the tree s.Root, and gives its record. Only the directory's owner may. It
@@ -121,13 +122,13 @@ func (r snapshotReader) read(
 
 func (r snapshotReader) Stat(ctx context.Context, ino file.Ino) (file.Attr, error) {
 	out, err := r.read(ctx, ino, &snapshotRead{Op: dcpb.DataReadSnapshotRequest_OP_STAT})
-	return attrOf(out.GetAttr()), err
+	return out.GetAttr().FileAttr(), err
 }
 
 func (r snapshotReader) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
 	out, err := r.read(ctx, dir, &snapshotRead{Op: dcpb.DataReadSnapshotRequest_OP_LOOKUP, Name: []byte(name)})
-	a := attrOf(out.GetAttr())
-	if err == nil && bare(a) {
+	a := out.GetAttr().FileAttr()
+	if err == nil && holder.Bare(a) {
 		return r.Stat(ctx, a.Ino)
 	}
 	return a, err
@@ -143,7 +144,7 @@ func (r snapshotReader) List(ctx context.Context, dir file.Ino, after string, li
 	var stats errgroup.Group
 	stats.SetLimit(statsAtOnce)
 	for i, e := range out.Entries {
-		if page[i] = (file.Entry{Name: string(e.Name), Attr: attrOf(e.Attr)}); bare(page[i].Attr) {
+		if page[i] = (file.Entry{Name: string(e.Name), Attr: e.Attr.FileAttr()}); holder.Bare(page[i].Attr) {
 			stats.Go(func() (err error) {
 				page[i].Attr, err = r.Stat(ctx, page[i].Attr.Ino)
 				return err

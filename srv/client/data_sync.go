@@ -28,7 +28,7 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 		if err := d.syncExtents(ctx, named); err == nil || ctx.Err() != nil {
 			return err
 		}
-	} else if c, known := d.cacheOf(ino).read(ino); known && len(c.Extents) == 0 && c.From == 0 && c.To >= c.Attr.Size {
+	} else if c, known := d.cacheOf(ino).Read(ino); known && len(c.Extents) == 0 && c.From == 0 && c.To >= c.Attr.Size {
 		return nil // all of it is in the inode
 	}
 	from, more, err := d.syncPage(ctx, ino, 0)

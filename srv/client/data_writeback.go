@@ -61,7 +61,7 @@ func (d *Data) listOverlaid(ctx context.Context, dir file.Ino, after string, lim
 			unleased++
 		}
 	}
-	if unleased > fewUnleased && d.cacheOf(dir).valid() {
+	if unleased > fewUnleased && d.cacheOf(dir).Valid() {
 		_, _ = d.list(context.WithValue(ctx, forChildren{}, true), dir, after, limit) // it is only a saving
 	}
 	return page, err
@@ -82,7 +82,7 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 		return s.Configure(ctx, q)
 	}
 	own, out, err := d.change(ctx, []file.Ino{dir}, call)
-	own.end(out, err, nil)
+	own.End(out, err, nil)
 	return err
 }
 
@@ -93,7 +93,7 @@ func (g *dataGroup) mutate(ctx context.Context, call dataCall) error {
 		return err
 	}
 	return g.d.c.Mutate(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		h.Hold = g.cache.ask().hold()
+		h.Hold = g.cache.Ask().Hold()
 		return call(ctx, dcpb.NewDataClient(cc), h)
 	})
 }
@@ -109,7 +109,7 @@ func (d *Data) Delegate(
 		out, err = s.Delegate(ctx, q)
 		return err
 	})
-	g.cache.revoke(out.GetInos())
+	g.cache.Revoke(out.GetInos())
 	return out, err
 }
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"hash/maphash"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,11 +13,11 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 const (
 	leasedValueBytes = 64 * dc.KiB // of a larger row, only the attributes are kept
-	leasedBytes      = 16 * dc.MiB // of the keys and values that are kept of one group
 
 	// A row is leased after hotReads equal answers within heatWindow, if it was last written before quietRow. One read
 	// through the mount asks up to four times.
@@ -39,22 +38,16 @@ type rowQuestion struct {
 	generation uint64
 }
 
-// A cachedRow is an answer. It is kept in a fileCache under the hash of its question, and each lease that it needs is
-// an empty entry there. It is never changed.
+// A cachedRow is an answer. It is kept under the hash of its question.
 type cachedRow struct {
 	question rowQuestion
 	row      KVRow
 	value    []byte
 	hasValue bool
-	leases   []*cachedFile
 }
 
-func (r *cachedRow) bytes() int {
-	if r == nil {
-		return 0
-	}
-	return len(r.question.key) + len(r.value)
-}
+// Bytes implements holder.Row.
+func (r *cachedRow) Bytes() int { return len(r.question.key) + len(r.value) }
 
 // get is KV.GetAt of the present.
 func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value bool) (KVRow, []byte, error) {
@@ -68,7 +61,10 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 	}
 	q := rowQuestion{convoyKeyOf(ctx, t.ID, layout.groupOf(key)), key, t.Perm(), l.cfg.Generation()}
 	id := file.Ino(maphash.Comparable(rowSeed, q))
-	kept := l.cacheOf(q.caller.group, false).row(id, q, value)
+	kept, _ := l.caches.Cache(q.caller.group, false).Row(id, func(row holder.Row) bool {
+		r := row.(*cachedRow)
+		return r.question == q && (r.hasValue || !value)
+	}).(*cachedRow)
 	if kept != nil {
 		l.hits.Add(1)
 	} else if hot, withValue := l.heat.hot(id, value); hot && l.cfg.MayRead(who, t.Name, key) {
@@ -93,19 +89,19 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 func (l *RowLeases) lease(
 	ctx context.Context, t Descriptor, id file.Ino, q rowQuestion, value bool,
 ) (*cachedRow, error) {
-	cache := l.cacheOf(q.caller.group, l.k.c.cfg.Format012.Check() == nil)
+	cache := l.caches.Cache(q.caller.group, l.k.c.cfg.Format012.Check() == nil)
 	if cache == nil {
 		return nil, nil
 	}
-	ticket := cache.ask()
-	if ticket.conn == 0 {
+	ticket := cache.Ask()
+	if ticket.Hold() == nil {
 		return nil, nil
 	}
 	l.heat.reset(id) // so that a leader that refuses is seldom asked
 	var reply *dcpb.KVLeasedReply
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		h = proto.CloneOf(h) // an earlier attempt may still be reading it
-		h.Hold = ticket.hold()
+		h.Hold = ticket.Hold()
 		request := &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(q.key), Value: value}
 		reply, err = dcpb.NewKVLeasesClient(cc).Get(ctx, request)
 		return err
@@ -116,47 +112,9 @@ func (l *RowLeases) lease(
 	r := &cachedRow{question: q, row: kvRow(reply.Answer.Row), value: bytes.Clone(reply.Answer.Value), hasValue: value}
 	r.row.inherit(t, reply.Answer.Inherited)
 	if len(reply.Leases) > 0 && len(r.value) <= leasedValueBytes {
-		cache.keepRow(ticket, id, r, reply.Leases)
+		cache.KeepRow(ticket, id, r, reply.Leases)
 	}
 	return r, nil
-}
-
-// keepRow keeps an answer unless one of its leases was revoked while it was on its way.
-func (c *fileCache) keepRow(t ticket, id file.Ino, r *cachedRow, leases []uint64) {
-	c.keep(t, &dcpb.DataGrant{Connection: t.conn}, func(ok func(file.Ino) bool) {
-		if slices.ContainsFunc(leases, func(lease uint64) bool { return !ok(file.Ino(lease)) }) {
-			return
-		}
-		c.dropLocked(c.files[id])
-		for _, lease := range leases {
-			r.leases = append(r.leases, c.fileLocked(file.Ino(lease)))
-		}
-		c.fileLocked(id).row = r
-		for c.bytes += r.bytes(); c.bytes > leasedBytes; c.evicted++ {
-			c.dropLocked(c.order.Back().Value.(*cachedFile))
-		}
-	})
-}
-
-// row returns the answer to a question if all its leases are held, or nil. c may be nil. A row that is not kept does
-// not count as a use of the cache.
-func (c *fileCache) row(id file.Ino, q rowQuestion, value bool) *cachedRow {
-	if c == nil {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	f := c.knownLocked(id)
-	if f == nil || f.row == nil || f.row.question != q || value && !f.row.hasValue || !c.valid() {
-		return nil
-	}
-	for _, lease := range f.row.leases {
-		if c.knownLocked(lease.ino) != lease { // one that was revoked and granted again is another entry
-			c.dropLocked(f)
-			return nil
-		}
-	}
-	return f.row
 }
 
 // rowHeat counts the equal answers that the leaders have lately given, by the hash of their question.

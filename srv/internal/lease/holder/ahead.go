@@ -1,4 +1,4 @@
-package client
+package holder
 
 import (
 	"math/bits"
@@ -20,9 +20,9 @@ type dirOpens struct {
 	hits   int  // the file had come ahead; since the last came
 }
 
-// wantsAhead notes that the content of ino must be asked for, and tells whether to ask for that of the files after it in its directory, too: grep, cp and
+// WantsAhead notes that the content of ino must be asked for, and tells whether to ask for that of the files after it in its directory, too: grep, cp and
 // compilers go through them in order. That costs several opens, so while they are not used it is done for the 2nd miss, the 4th, the 8th and so on.
-func (c *fileCache) wantsAhead(ino file.Ino) bool {
+func (c *Cache) WantsAhead(ino file.Ino) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.opensLocked(c.files[ino])
@@ -40,7 +40,7 @@ func (c *fileCache) wantsAhead(ino file.Ino) bool {
 }
 
 // opensLocked gives the counts of the directory of f; nil if either is not known.
-func (c *fileCache) opensLocked(f *cachedFile) *dirOpens {
+func (c *Cache) opensLocked(f *cachedFile) *dirOpens {
 	if f == nil || f.attr == nil || f.attr.IsDir() || c.files[f.attr.Parent] == nil {
 		return nil
 	}
@@ -48,7 +48,7 @@ func (c *fileCache) opensLocked(f *cachedFile) *dirOpens {
 }
 
 // usedLocked notes that f is opened from memory.
-func (c *fileCache) usedLocked(f *cachedFile) {
+func (c *Cache) usedLocked(f *cachedFile) {
 	if !f.ahead {
 		return
 	}
@@ -58,19 +58,19 @@ func (c *fileCache) usedLocked(f *cachedFile) {
 	}
 }
 
-// heardAhead keeps the files that came with an open.
-func (c *fileCache) heardAhead(t ticket, out *dcpb.DataContentReply) {
-	c.keep(t, out.Grant, func(ok func(file.Ino) bool) {
-		for _, m := range out.Ahead {
-			if content, err := contentOf(m); err == nil && ok(content.Attr.Ino) {
+// HeardAhead keeps the files that came with an open.
+func (c *Cache) HeardAhead(t Ticket, g *dcpb.DataGrant, files []file.Content) {
+	c.keep(t, g, func(ok func(file.Ino) bool) {
+		for _, content := range files {
+			if ok(content.Attr.Ino) {
 				c.heardLocked(content.Attr, &content).ahead = true
 			}
 		}
 	})
 }
 
-// madeDir notes that a directory which this node has made has no names, unless it has changed since: the look-ups before its first files need not ask.
-func (c *fileCache) madeDir(a file.Attr) {
+// MadeDir notes that a directory which this node has made has no names, unless it has changed since: the look-ups before its first files need not ask.
+func (c *Cache) MadeDir(a file.Attr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d := c.knownLocked(a.Ino); d != nil && d.attr != nil && d.attr.Version == a.Version {

@@ -1,4 +1,4 @@
-package client
+package holder
 
 import (
 	"slices"
@@ -10,26 +10,26 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// An ownChange is a change of this node that is under way: meanwhile the cache does not answer about its inodes.
-type ownChange struct {
-	cache *fileCache
+// A Change is a change of this node that is under way: meanwhile the cache does not answer about its inodes.
+type Change struct {
+	Cache *Cache
 	conn  uint64
 	seq   uint64 // of the cache when it began
-	inos  []file.Ino
+	Inos  []file.Ino
 }
 
-// begin begins a change about inos; 0, repetitions and, but for the first, those of other groups do not count. end must follow.
-func (c *fileCache) begin(inos ...file.Ino) *ownChange {
+// Begin begins a change about inos; 0, repetitions and, but for the first, those of other groups do not count. End must follow.
+func (c *Cache) Begin(inos ...file.Ino) *Change {
 	c.used.Store(int64(c.now()))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	o := &ownChange{cache: c, conn: c.conn}
+	o := &Change{Cache: c, conn: c.conn}
 	c.seq++
 	for _, ino := range inos {
-		if ino == 0 || o.has(ino) || len(o.inos) > 0 && c.apart(ino) {
+		if ino == 0 || o.has(ino) || len(o.Inos) > 0 && c.apart(ino) {
 			continue
 		}
-		o.inos = append(o.inos, ino)
+		o.Inos = append(o.Inos, ino)
 		c.loseLocked(ino)
 		b := c.busy[ino]
 		if b == nil {
@@ -43,24 +43,24 @@ func (c *fileCache) begin(inos ...file.Ino) *ownChange {
 	return o
 }
 
-func (o *ownChange) has(ino file.Ino) bool {
-	return slices.Contains(o.inos, ino)
+func (o *Change) has(ino file.Ino) bool {
+	return slices.Contains(o.Inos, ino)
 }
 
-// hold is what the request says.
-func (o *ownChange) hold() *dcpb.Hold {
+// Hold is what the request says.
+func (o *Change) Hold() *dcpb.Hold {
 	if o.conn == 0 {
 		return nil
 	}
 	h := &dcpb.Hold{Connection: o.conn}
-	for _, ino := range o.inos {
+	for _, ino := range o.Inos {
 		h.Own = append(h.Own, uint64(ino))
 	}
 	return h
 }
 
-// named gives what a name is known to name; 0 if that is not known.
-func (c *fileCache) named(dir file.Ino, name string) file.Ino {
+// Named gives what a name is known to name; 0 if that is not known.
+func (c *Cache) Named(dir file.Ino, name string) file.Ino {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d := c.files[dir]; d != nil {
@@ -69,14 +69,14 @@ func (c *fileCache) named(dir file.Ino, name string) file.Ino {
 	return 0
 }
 
-// moves gives what a rename, whose reply names moved, does to names. With RENAME_EXCHANGE what was replaced must be known, or the old name is not.
-func (c *fileCache) moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) []named {
-	from, to := named{dir: file.Ino(q.Parent), name: string(q.Name)}, named{dir: file.Ino(q.NewParent), name: string(q.NewName), ino: moved}
+// Moves gives what a rename, whose reply names moved, does to names. With RENAME_EXCHANGE what was replaced must be known, or the old name is not.
+func (c *Cache) Moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) []Name {
+	from, to := Name{Dir: file.Ino(q.Parent), Name: string(q.Name)}, Name{Dir: file.Ino(q.NewParent), Name: string(q.NewName), Ino: moved}
 	switch {
 	case q.Flags&unix.RENAME_EXCHANGE != 0:
-		from.ino = replaced
-		from.unknown = replaced == 0 || from.dir != to.dir // that the other directory has changed meanwhile would not be heard of this one
-	case from.dir == to.dir && from.name == to.name:
+		from.Ino = replaced
+		from.unknown = replaced == 0 || from.Dir != to.Dir // that the other directory has changed meanwhile would not be heard of this one
+	case from.Dir == to.Dir && from.Name == to.Name:
 		return nil
 	case q.Flags&unix.RENAME_WHITEOUT != 0:
 		from.unknown = true // the reply does not name the whiteout
@@ -84,21 +84,21 @@ func (c *fileCache) moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) [
 		from.unknown = true // what was replaced may have gone to that directory
 	}
 	to.unknown = moved == 0
-	return []named{from, to}
+	return []Name{from, to}
 }
 
-// named is what a change does to a name; ino 0: it goes.
-type named struct {
-	dir     file.Ino
-	name    string
-	ino     file.Ino
+// A Name is what a change does to a name; ino 0: it goes.
+type Name struct {
+	Dir     file.Ino
+	Name    string
+	Ino     file.Ino
 	unknown bool // what it names now is not known
 }
 
-// end takes in the outcome: out is the reply, names what it did to names. update, if set, makes of the content that the first inode had what it has now; it is called, under the
+// End takes in the outcome: out is the reply, names what it did to names. update, if set, makes of the content that the first inode had what it has now; it is called, under the
 // lock, if nothing else happened to it. An unknown outcome makes all leases worthless: the change may still come.
-func (o *ownChange) end(out *dcpb.DataAttrReply, err error, update func(*file.Content) *file.Content, names ...named) {
-	c := o.cache
+func (o *Change) End(out *dcpb.DataAttrReply, err error, update func(*file.Content) *file.Content, names ...Name) {
+	c := o.Cache
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.seq++
@@ -127,8 +127,8 @@ func (o *ownChange) end(out *dcpb.DataAttrReply, err error, update func(*file.Co
 }
 
 // contentLocked gives the content of the first inode as it was before the change, if that is known.
-func (o *ownChange) contentLocked() *file.Content {
-	f := o.cache.files[o.inos[0]]
+func (o *Change) contentLocked() *file.Content {
+	f := o.Cache.files[o.Inos[0]]
 	switch {
 	case f == nil || f.attr == nil:
 		return nil
@@ -139,9 +139,9 @@ func (o *ownChange) contentLocked() *file.Content {
 }
 
 // updateLocked keeps content as that of the first inode, if it is known to be of the version that it has now.
-func (o *ownChange) updateLocked(content *file.Content) {
-	c := o.cache
-	b, f := c.busy[o.inos[0]], c.files[o.inos[0]]
+func (o *Change) updateLocked(content *file.Content) {
+	c := o.Cache
+	b, f := c.busy[o.Inos[0]], c.files[o.Inos[0]]
 	if content == nil || f == nil || f.attr == nil || b.overlapped || b.revoked || b.unknown || content.Attr.Version != f.attr.Version {
 		return
 	}
@@ -158,8 +158,8 @@ func unknownOutcome(err error) bool {
 }
 
 // freshLocked takes in the attributes that the reply brings.
-func (o *ownChange) freshLocked(out *dcpb.DataAttrReply) {
-	c := o.cache
+func (o *Change) freshLocked(out *dcpb.DataAttrReply) {
+	c := o.Cache
 	granted := map[file.Ino]bool{}
 	if out.GetGrant().GetConnection() == o.conn {
 		for _, a := range out.Fresh {
@@ -169,7 +169,7 @@ func (o *ownChange) freshLocked(out *dcpb.DataAttrReply) {
 			delete(granted, file.Ino(ino))
 		}
 		for _, m := range out.Fresh {
-			a := attrOf(m)
+			a := m.FileAttr()
 			b := c.busy[a.Ino]
 			switch {
 			case !granted[a.Ino]:
@@ -181,7 +181,7 @@ func (o *ownChange) freshLocked(out *dcpb.DataAttrReply) {
 			}
 		}
 	}
-	for _, ino := range o.inos {
+	for _, ino := range o.Inos {
 		if !granted[ino] {
 			c.busy[ino].unknown = true
 		}
@@ -189,27 +189,27 @@ func (o *ownChange) freshLocked(out *dcpb.DataAttrReply) {
 }
 
 // nameLocked takes in what the change did to a name.
-func (o *ownChange) nameLocked(n named) {
-	c := o.cache
-	b, d := c.busy[n.dir], c.files[n.dir]
+func (o *Change) nameLocked(n Name) {
+	c := o.Cache
+	b, d := c.busy[n.Dir], c.files[n.Dir]
 	if d == nil || b == nil || b.revoked {
 		return
 	}
 	if b.overlapped || n.unknown {
-		if _, known := d.names[n.name]; known {
-			delete(d.names, n.name)
+		if _, known := d.names[n.Name]; known {
+			delete(d.names, n.Name)
 			c.names--
 		}
 		d.listed, d.upTo, d.sorted = false, "", nil
 		return
 	}
-	c.setNameLocked(d, n.name, n.ino)
+	c.setNameLocked(d, n.Name, n.Ino)
 }
 
 // leaveLocked ends the time in which the cache does not answer.
-func (o *ownChange) leaveLocked() {
-	c := o.cache
-	for _, ino := range o.inos {
+func (o *Change) leaveLocked() {
+	c := o.Cache
+	for _, ino := range o.Inos {
 		c.loseLocked(ino)
 		b := c.busy[ino]
 		if b.changes--; b.changes > 0 {

@@ -1,4 +1,4 @@
-package client
+package holder
 
 import (
 	"container/list"
@@ -22,9 +22,9 @@ const (
 	unlimitedOffset = int64(1) << 62
 )
 
-// fileCache keeps what this node holds leases of, from one group. See docs/design/mount.md#leases for when it may answer. There is one lock; nothing under it blocks.
-type fileCache struct {
-	now   func() time.Duration // BootTime; tests have others
+// A Cache keeps what this node holds leases of, from one group. See docs/design/mount.md#leases for when it may answer. There is one lock; nothing under it blocks.
+type Cache struct {
+	now   func() time.Duration // leaseclock.Now; tests have others
 	until atomic.Int64         // of now: it may answer before that
 	used  atomic.Int64         // of now: when it was last asked
 	want  func()               // called when it was asked and has no lease; must not block
@@ -70,14 +70,14 @@ type busyFile struct {
 	unknown    bool // a change did not bring the attributes
 }
 
-func newFileCache(now func() time.Duration, want func(), apart func(file.Ino) bool) *fileCache {
-	c := &fileCache{now: now, want: want, apart: apart, busy: map[file.Ino]*busyFile{}, order: list.New()}
+func newCache(now func() time.Duration, want func(), apart func(file.Ino) bool) *Cache {
+	c := &Cache{now: now, want: want, apart: apart, busy: map[file.Ino]*busyFile{}, order: list.New()}
 	c.resetLocked()
 	return c
 }
 
 // resetLocked forgets everything; answers under way are worthless.
-func (c *fileCache) resetLocked() {
+func (c *Cache) resetLocked() {
 	c.generation.Add(1)
 	c.seq++
 	c.floor = c.seq
@@ -90,7 +90,7 @@ func (c *fileCache) resetLocked() {
 }
 
 // connected begins to keep what is granted to a connection, once it is renewed.
-func (c *fileCache) connected(conn uint64) {
+func (c *Cache) connected(conn uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.until.Store(0)
@@ -99,10 +99,10 @@ func (c *fileCache) connected(conn uint64) {
 }
 
 // disconnect forgets everything.
-func (c *fileCache) disconnect() { c.connected(0) }
+func (c *Cache) disconnect() { c.connected(0) }
 
 // renewed lets the cache answer until a time. What it had when an earlier time ran out is worthless.
-func (c *fileCache) renewed(until time.Duration) {
+func (c *Cache) renewed(until time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn == 0 {
@@ -114,8 +114,8 @@ func (c *fileCache) renewed(until time.Duration) {
 	c.until.Store(max(c.until.Load(), int64(until)))
 }
 
-// revoke forgets inodes.
-func (c *fileCache) revoke(inos []uint64) {
+// Revoke forgets inodes.
+func (c *Cache) Revoke(inos []uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.seq++
@@ -130,7 +130,7 @@ func (c *fileCache) revoke(inos []uint64) {
 }
 
 // loseLocked makes answers about ino that are under way worthless.
-func (c *fileCache) loseLocked(ino file.Ino) {
+func (c *Cache) loseLocked(ino file.Ino) {
 	if len(c.lost) >= cachedFiles {
 		c.floor = c.seq
 		clear(c.lost)
@@ -138,7 +138,7 @@ func (c *fileCache) loseLocked(ino file.Ino) {
 	c.lost[ino] = c.seq
 }
 
-func (c *fileCache) dropLocked(f *cachedFile) {
+func (c *Cache) dropLocked(f *cachedFile) {
 	if f == nil {
 		return
 	}
@@ -149,12 +149,12 @@ func (c *fileCache) dropLocked(f *cachedFile) {
 	delete(c.files, f.ino)
 }
 
-func (c *fileCache) forgetNamesLocked(f *cachedFile) {
+func (c *Cache) forgetNamesLocked(f *cachedFile) {
 	c.names -= len(f.names)
 	f.names, f.upTo, f.listed, f.sorted = nil, "", false, nil
 }
 
-func (c *fileCache) setContentLocked(f *cachedFile, content *file.Content) {
+func (c *Cache) setContentLocked(f *cachedFile, content *file.Content) {
 	c.bytes += contentBytes(content) - contentBytes(f.content)
 	f.content = content
 }
@@ -166,8 +166,8 @@ func contentBytes(c *file.Content) int {
 	return len(c.Inline) + 96*len(c.Extents)
 }
 
-// valid tells whether the cache may answer, and notes that it was asked.
-func (c *fileCache) valid() bool {
+// Valid tells whether the cache may answer, and notes that it was asked.
+func (c *Cache) Valid() bool {
 	now := int64(c.now())
 	c.used.Store(now)
 	if now < c.until.Load() {
@@ -177,26 +177,26 @@ func (c *fileCache) valid() bool {
 	return false
 }
 
-// A ticket is for one question to the leader, so that nothing is kept of its answer that was revoked meanwhile.
-type ticket struct{ conn, seq uint64 }
+// A Ticket is for one question to the leader, so that nothing is kept of its answer that was revoked meanwhile.
+type Ticket struct{ conn, seq uint64 }
 
-// ask begins a question about inos.
-func (c *fileCache) ask(inos ...file.Ino) ticket {
-	if !c.valid() {
-		return ticket{}
+// Ask begins a question about inos.
+func (c *Cache) Ask(inos ...file.Ino) Ticket {
+	if !c.Valid() {
+		return Ticket{}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, ino := range inos {
 		if c.busy[ino] != nil {
-			return ticket{}
+			return Ticket{}
 		}
 	}
-	return ticket{c.conn, c.seq}
+	return Ticket{c.conn, c.seq}
 }
 
-// hold is what the question says.
-func (t ticket) hold() *dcpb.Hold {
+// Hold is what the question says.
+func (t Ticket) Hold() *dcpb.Hold {
 	if t.conn == 0 {
 		return nil
 	}
@@ -204,7 +204,7 @@ func (t ticket) hold() *dcpb.Hold {
 }
 
 // keep calls fn, under the lock, if the answer to t was granted and is still good; ok tells it of which inodes.
-func (c *fileCache) keep(t ticket, g *dcpb.DataGrant, fn func(ok func(file.Ino) bool)) {
+func (c *Cache) keep(t Ticket, g *dcpb.DataGrant, fn func(ok func(file.Ino) bool)) {
 	if t.conn == 0 || g.GetConnection() != t.conn {
 		return
 	}
@@ -220,7 +220,7 @@ func (c *fileCache) keep(t ticket, g *dcpb.DataGrant, fn func(ok func(file.Ino) 
 }
 
 // fileLocked gives the entry of ino, a new one if there is none.
-func (c *fileCache) fileLocked(ino file.Ino) *cachedFile {
+func (c *Cache) fileLocked(ino file.Ino) *cachedFile {
 	if f := c.files[ino]; f != nil {
 		c.order.MoveToFront(f.at)
 		return f
@@ -232,7 +232,7 @@ func (c *fileCache) fileLocked(ino file.Ino) *cachedFile {
 }
 
 // trimLocked forgets what was not used for longest if there is too much.
-func (c *fileCache) trimLocked() {
+func (c *Cache) trimLocked() {
 	if len(c.files) <= cachedFiles && c.names <= cachedNames && c.bytes <= cachedBytes {
 		return
 	}
@@ -247,14 +247,14 @@ func (c *fileCache) trimLocked() {
 }
 
 // wornOut tells that the leader believes of too much that this node holds it.
-func (c *fileCache) wornOut() bool {
+func (c *Cache) wornOut() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.evicted > cachedEvictions
 }
 
 // setAttrLocked takes in attributes that were granted.
-func (c *fileCache) setAttrLocked(a file.Attr) *cachedFile {
+func (c *Cache) setAttrLocked(a file.Attr) *cachedFile {
 	f := c.fileLocked(a.Ino)
 	if f.attr == nil || a.Version >= f.attr.Version {
 		f.attr = &a
@@ -266,7 +266,7 @@ func (c *fileCache) setAttrLocked(a file.Attr) *cachedFile {
 }
 
 // setNameLocked takes in what a name names; 0: it does not exist.
-func (c *fileCache) setNameLocked(dir *cachedFile, name string, ino file.Ino) {
+func (c *Cache) setNameLocked(dir *cachedFile, name string, ino file.Ino) {
 	if dir.names == nil {
 		dir.names = map[string]file.Ino{}
 	}
@@ -281,7 +281,7 @@ func (c *fileCache) setNameLocked(dir *cachedFile, name string, ino file.Ino) {
 }
 
 // knownLocked gives the entry of ino if nothing is under way about it.
-func (c *fileCache) knownLocked(ino file.Ino) *cachedFile {
+func (c *Cache) knownLocked(ino file.Ino) *cachedFile {
 	f := c.files[ino]
 	if f == nil || c.busy[ino] != nil {
 		return nil
@@ -290,9 +290,9 @@ func (c *fileCache) knownLocked(ino file.Ino) *cachedFile {
 	return f
 }
 
-// lookup answers what a name in a directory names; absent: nothing does.
-func (c *fileCache) lookup(dir file.Ino, name string) (a file.Attr, absent, known bool) {
-	if !c.valid() {
+// Lookup answers what a name in a directory names; absent: nothing does.
+func (c *Cache) Lookup(dir file.Ino, name string) (a file.Attr, absent, known bool) {
+	if !c.Valid() {
 		return a, false, false
 	}
 	c.mu.Lock()
@@ -317,9 +317,9 @@ func (c *fileCache) lookup(dir file.Ino, name string) (a file.Attr, absent, know
 	return *f.attr, false, true
 }
 
-// stat answers with the attributes of ino.
-func (c *fileCache) stat(ino file.Ino) (a file.Attr, known bool) {
-	if !c.valid() {
+// Stat answers with the attributes of ino.
+func (c *Cache) Stat(ino file.Ino) (a file.Attr, known bool) {
+	if !c.Valid() {
 		return a, false
 	}
 	c.mu.Lock()
@@ -331,9 +331,9 @@ func (c *fileCache) stat(ino file.Ino) (a file.Attr, known bool) {
 	return *f.attr, true
 }
 
-// read answers with the beginning of the content of ino.
-func (c *fileCache) read(ino file.Ino) (content file.Content, known bool) {
-	if !c.valid() {
+// Read answers with the beginning of the content of ino.
+func (c *Cache) Read(ino file.Ino) (content file.Content, known bool) {
+	if !c.Valid() {
 		return content, false
 	}
 	c.mu.Lock()
@@ -353,9 +353,9 @@ func (c *fileCache) read(ino file.Ino) (content file.Content, known bool) {
 	return content, false
 }
 
-// readlink answers with the target of a symbolic link.
-func (c *fileCache) readlink(ino file.Ino) (target []byte, known bool) {
-	if !c.valid() {
+// Readlink answers with the target of a symbolic link.
+func (c *Cache) Readlink(ino file.Ino) (target []byte, known bool) {
+	if !c.Valid() {
 		return nil, false
 	}
 	c.mu.Lock()
@@ -367,9 +367,9 @@ func (c *fileCache) readlink(ino file.Ino) (target []byte, known bool) {
 	return f.target, true
 }
 
-// list answers with a page of a directory.
-func (c *fileCache) list(dir file.Ino, after string, limit int) (page []file.Entry, known bool) {
-	if !c.valid() {
+// List answers with a page of a directory.
+func (c *Cache) List(dir file.Ino, after string, limit int) (page []file.Entry, known bool) {
+	if !c.Valid() {
 		return nil, false
 	}
 	c.mu.Lock()
@@ -408,10 +408,10 @@ func (c *fileCache) list(dir file.Ino, after string, limit int) (page []file.Ent
 	return page, true
 }
 
-// found keeps the answer to a lookup; a nil attribute: there is no such name.
-func (c *fileCache) found(t ticket, g *dcpb.DataGrant, dir file.Ino, name string, a *file.Attr) {
+// Found keeps the answer to a lookup; a nil attribute: there is no such name.
+func (c *Cache) Found(t Ticket, g *dcpb.DataGrant, dir file.Ino, name string, a *file.Attr) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
-		if a != nil && !bare(*a) && ok(a.Ino) {
+		if a != nil && !Bare(*a) && ok(a.Ino) {
 			c.setAttrLocked(*a)
 		}
 		if ok(dir) {
@@ -425,8 +425,8 @@ func (c *fileCache) found(t ticket, g *dcpb.DataGrant, dir file.Ino, name string
 	})
 }
 
-// heard keeps attributes, and of files also content and of links the target if they are given.
-func (c *fileCache) heard(t ticket, g *dcpb.DataGrant, a file.Attr, content *file.Content) {
+// Heard keeps attributes, and of files also content and of links the target if they are given.
+func (c *Cache) Heard(t Ticket, g *dcpb.DataGrant, a file.Attr, content *file.Content) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
 		if ok(a.Ino) {
 			c.heardLocked(a, content)
@@ -434,7 +434,7 @@ func (c *fileCache) heard(t ticket, g *dcpb.DataGrant, a file.Attr, content *fil
 	})
 }
 
-func (c *fileCache) heardLocked(a file.Attr, content *file.Content) *cachedFile {
+func (c *Cache) heardLocked(a file.Attr, content *file.Content) *cachedFile {
 	f := c.setAttrLocked(a)
 	if content != nil && content.From == 0 && !a.IsDir() && content.Attr.Version == f.attr.Version && contentBytes(content) <= cachedBytes/evictShare {
 		kept := *content
@@ -443,8 +443,8 @@ func (c *fileCache) heardLocked(a file.Attr, content *file.Content) *cachedFile 
 	return f
 }
 
-// heardTarget keeps the target of a link, which never changes.
-func (c *fileCache) heardTarget(t ticket, g *dcpb.DataGrant, ino file.Ino, target []byte) {
+// HeardTarget keeps the target of a link, which never changes.
+func (c *Cache) HeardTarget(t Ticket, g *dcpb.DataGrant, ino file.Ino, target []byte) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
 		if ok(ino) {
 			c.fileLocked(ino).target = target
@@ -452,11 +452,11 @@ func (c *fileCache) heardTarget(t ticket, g *dcpb.DataGrant, ino file.Ino, targe
 	})
 }
 
-// listed keeps a page of a directory; whole if it is the last.
-func (c *fileCache) listed(t ticket, g *dcpb.DataGrant, dir file.Ino, after string, page []file.Entry, whole bool) {
+// Listed keeps a page of a directory; whole if it is the last.
+func (c *Cache) Listed(t Ticket, g *dcpb.DataGrant, dir file.Ino, after string, page []file.Entry, whole bool) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
 		for _, e := range page {
-			if !bare(e.Attr) && ok(e.Attr.Ino) {
+			if !Bare(e.Attr) && ok(e.Attr.Ino) {
 				c.setAttrLocked(e.Attr)
 			}
 		}
@@ -476,3 +476,19 @@ func (c *fileCache) listed(t ticket, g *dcpb.DataGrant, dir file.Ino, after stri
 		}
 	})
 }
+
+// Bare tells that only the inode's number is known: the directory's group could not say more.
+func Bare(a file.Attr) bool { return a.Mode == 0 }
+
+// Left is for how long the cache may still answer.
+func (c *Cache) Left() time.Duration { return time.Duration(c.until.Load()) - c.now() }
+
+// isOf tells whether the cache keeps what is granted to a connection.
+func (c *Cache) isOf(conn uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.conn == conn
+}
+
+// Generation changes whenever the cache has forgotten everything, and so has lost all claims.
+func (c *Cache) Generation() uint64 { return c.generation.Load() }
