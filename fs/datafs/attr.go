@@ -16,9 +16,9 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	*out = fuse.AttrOut{}
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
 	if keeps {
-		f.kernel.heard(&in.InHeader)
+		f.kernel.Heard(&in.InHeader)
 		f.checkAbsent(cancel, &in.InHeader)
-		f.kernel.enter(ino)
+		f.kernel.Enter(ino)
 	} else if a, known := f.recent.take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
 		fillAttr(&out.Attr, &a)
 		return fuse.OK
@@ -30,12 +30,12 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	f.trash.note(a)
 	f.quotas.note(a)
 	if keeps && a.IsDir() {
-		a.Mtime = f.kernel.checkListing(a)
+		a.Mtime = f.kernel.CheckListing(a)
 	}
 	fillAttr(&out.Attr, &a)
 	switch {
 	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
-		out.SetTimeout(f.kernel.promiseAttr(in.Pid, a, func(ino file.Ino) bool { return in.Opcode != opLookup && f.still(ino) }))
+		out.SetTimeout(f.kernel.PromiseAttr(in.Pid, a, func(ino file.Ino) bool { return in.Opcode != opLookup && f.still(ino) }))
 	case in.Opcode == opLookup:
 		f.recent.put(in.Pid, a)
 	default:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -27,8 +28,8 @@ type dirHandle struct {
 	parent  file.Ino
 	root    bool // it is the root directory, live or in a snapshot
 	by      *opener
-	listing *listing // nil: the handle bypasses the kernel's cache
-	revived bool     // an earlier daemon has opened it, and may have let it fill that cache
+	listing *kernelcache.Listing // nil: the handle bypasses the kernel's cache
+	revived bool                 // an earlier daemon has opened it, and may have let it fill that cache
 
 	mu        sync.Mutex
 	positions positions
@@ -53,7 +54,10 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	who, _ := dc.PrincipalOf(ctx)
 	checked := f.restricted(who) || who.Via != nil && who.Via.Login != 0 // at each READDIR
-	if !checked && f.kernel.openListing(d, c.Attr) {
+	if !checked {
+		d.listing, d.positions.names = f.kernel.OpenListing(c.Attr)
+	}
+	if d.listing != nil {
 		out.OpenFlags |= fuse.FOPEN_CACHE_DIR
 	}
 	f.mu.Lock()
@@ -71,7 +75,7 @@ func (f *FS) ReleaseDir(in *fuse.ReleaseIn) {
 	delete(f.dirs, in.Fh)
 	f.mu.Unlock()
 	if d != nil {
-		f.kernel.closeListing(d)
+		f.kernel.CloseListing(d.listing)
 		f.cfg.Service.Closed(d.ino)
 	}
 }
@@ -95,8 +99,9 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
-	if st == fuse.OK && len(out.Bytes()) == 0 && (d.revived || d.listing != nil && !f.kernel.completeListing(d)) {
-		endUncached(out)
+	if st == fuse.OK && len(out.Bytes()) == 0 &&
+		(d.revived || d.listing != nil && !f.kernel.CompleteListing(d.listing, d.positions.names)) {
+		kernelcache.EndUncached(out)
 	}
 	return st
 }

@@ -15,7 +15,7 @@
 //     write(2) stays whole (up to 1 MiB), whoever else appends.
 //
 // Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
-// the service's leases, and loses them before a change returns (kernel.go, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
+// the service's leases, and loses them before a change returns (internal/kernelcache, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
 // Kernels before Linux 5.10 are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
 //
@@ -36,7 +36,7 @@
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
-// Lock order: an inode's locking turn, its flush turn, kernelCache.sending, kernelCache.mu,
+// Lock order: an inode's locking turn, its flush turn, the locks of kernelcache,
 // then FS.mu or inode.mu, which are never held together and never across an RPC.
 // The service's lock on its claims comes between inode.mu and FS.mu; twins.mu is taken last.
 package datafs

@@ -123,8 +123,8 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if h.writable && !f.guest && h.inode.behind() { // another node has published for this open
 		h.inode.followChange(ctx)
 	}
-	f.kernel.opened(c.Attr)
-	if !(f.guest && h.writable) && f.kernel.keepsPages(c.Attr, f.still) {
+	f.kernel.Opened(c.Attr)
+	if !(f.guest && h.writable) && f.kernel.KeepsPages(c.Attr, f.still) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -240,8 +240,8 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
-	defer change.end(&st)
+	ctx, change := f.kernel.ChangeName(ctx, file.Ino(in.NodeId), name)
+	defer change.End(&st)
 	by, a, existed, err := f.makeOpen(ctx, in, file.Make{Name: name, Exclusive: in.Flags&unix.O_EXCL != 0})
 	if err != nil {
 		return f.status(ctx, err)

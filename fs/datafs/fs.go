@@ -10,6 +10,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -19,9 +20,6 @@ const (
 	// In a header's Opcode, from linux/fuse.h.
 	opLookup  = 1
 	opGetAttr = 3
-	opRead    = 15
-	opWrite   = 16
-	opRelease = 18
 
 	flushAfter   = 2 * time.Second        // how long written data stays on this node only
 	flushLook    = 500 * time.Millisecond // how often that is looked for
@@ -59,7 +57,7 @@ type FS struct {
 	door     *synth.Door
 	guest    bool
 	keeps    atomic.Bool // its kernel is made promises
-	kernel   *kernelCache
+	kernel   *kernelcache.Cache
 
 	snapshots *snapshotFS
 
@@ -86,7 +84,7 @@ type shared struct {
 	pages      pageDropper
 	walker     pathWalker
 	recent     recentLookups
-	kernels    kernelCaches
+	kernels    kernelcache.Set
 	started    time.Time
 	misses     missedNames
 	trash      trashUse
@@ -119,7 +117,7 @@ func New(cfg Config) *FS {
 		cfg.Door = synth.NewDoor(cfg.Node, cfg.Log)
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
-	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
+	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
@@ -144,7 +142,7 @@ func New(cfg Config) *FS {
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
-	f.kernels.remove(f.kernel)
+	f.kernels.Remove(f.kernel)
 	defer f.blocks.close()
 	f.losses.dismissUnmapped()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
@@ -262,8 +260,8 @@ func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Dura
 
 func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.keeps.Load() {
-		f.kernel.heard(h)
-		ctx = context.WithValue(ctx, byKernel{}, f.kernel)
+		f.kernel.Heard(h)
+		ctx = f.kernel.WithOrigin(ctx)
 	}
 	if author := f.authorOf(h.Pid); author != nil {
 		ctx = file.WithAuthor(ctx, author)

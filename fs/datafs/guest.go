@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -53,15 +54,15 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 // of its own (see Attach), whose pages the descriptors of files bypass. left is what leave gave in an earlier daemon.
 // leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
-	g := f.view(door)
-	g.guest, g.inherited, g.kernel.limit, g.of = true, left, maxGuest, f.losses
+	g := f.view(door, true)
+	g.inherited, g.of = left, f.losses
 	return g, g.leave
 }
 
-func (s *shared) view(door *synth.Door) *FS {
+func (s *shared) view(door *synth.Door, guest bool) *FS {
 	f := &FS{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, kernel: newKernelCache(s.cfg.Service),
-		handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, guest: guest,
+		kernel: kernelcache.New(s.cfg.Service, guest), handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
 	}
 	f.snapshots = newSnapshotFS(f)
 	return f
@@ -69,8 +70,8 @@ func (s *shared) view(door *synth.Door) *FS {
 
 // leave gives the flags of those handles for writing of which nothing is lost.
 func (f *FS) leave() map[uint64]uint32 {
-	f.kernel.revokeAll() // the connection outlives this daemon's leases
-	f.kernels.remove(f.kernel)
+	f.kernel.RevokeAll() // the connection outlives this daemon's leases
+	f.kernels.Remove(f.kernel)
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(f.cfg.Node)), dc.OpTimeout)
 	defer cancel()
 	left := map[uint64]uint32{}

@@ -147,7 +147,7 @@ func (f *FS) release(n *inode) (last bool) {
 func (n *inode) stir() {
 	n.stirring.Do(func() {
 		n.stirred.Store(true)
-		n.fs.kernels.stir(n.ino)
+		n.fs.kernels.Stir(n.ino)
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/kernelcache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -66,7 +67,7 @@ func (f *FS) followMoves(ctx context.Context, moves Moves) {
 		case <-ctx.Done():
 			return
 		case ino := <-moves.Moved():
-			if f.kernel.knows(ino) {
+			if f.kernel.Knows(ino) {
 				f.followMove(ctx, moves, ino)
 			}
 		}
@@ -93,14 +94,6 @@ func (f *FS) followMove(ctx context.Context, moves Moves, ino file.Ino) {
 		if !errors.Is(err, unix.ESTALE) || try == moveTries {
 			return // the next lookup by anybody does the same
 		}
-		time.Sleep(keptFor)
+		time.Sleep(kernelcache.KeptFor)
 	}
-}
-
-// knows tells whether the kernel has an inode.
-func (k *kernelCache) knows(ino file.Ino) bool {
-	k.mu.Lock()
-	notify := k.notify
-	k.mu.Unlock()
-	return notify != nil && notify(uint64(ino), -1, 0) == fuse.OK
 }

@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -38,8 +39,8 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		err = dc.Errorf(dc.NotOwner, "lookup", name, "the name is reserved for the output of jobs")
 	}
 	keeps := f.keeps.Load() && h.Opcode == opLookup // otherwise the answer does not go to the kernel
-	if keeps && err != nil && dc.KindOf(err) == dc.NotFound {
-		out.SetEntryTimeout(f.kernel.promiseAbsent(h.Pid, file.Ino(h.NodeId), name))
+	if keeps && err != nil && dc.KindOf(err) == dc.NotFound && !strings.HasPrefix(name, pagesName) {
+		out.SetEntryTimeout(f.kernel.PromiseAbsent(h.Pid, file.Ino(h.NodeId), name))
 	}
 	if err != nil {
 		return f.status(ctx, err)
@@ -55,7 +56,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	}
 	fillEntry(out, a)
 	if keeps {
-		ofName, ofAttr := f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a, f.still)
+		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.still)
 		out.SetEntryTimeout(ofName)
 		out.SetAttrTimeout(ofAttr)
 	} else if n == nil {
@@ -91,14 +92,14 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 		return f.status(ctx, err)
 	}
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
-	ctx, change := f.kernel.changeName(ctx, m.Dir, m.Name)
-	defer change.end(&st)
+	ctx, change := f.kernel.ChangeName(ctx, m.Dir, m.Name)
+	defer change.End(&st)
 	a, _, err := f.makeInQuota(ctx, m)
 	if err != nil {
 		return f.status(ctx, err)
 	}
 	a = f.saw(a)
-	f.kernel.told(h.Pid, a)
+	f.kernel.Told(h.Pid, a)
 	fillEntry(out, a)
 	return fuse.OK
 }
@@ -120,8 +121,8 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 		return f.status(ctx, err)
 	}
 	defer room.release()
-	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
-	defer change.end(&st)
+	ctx, change := f.kernel.ChangeName(ctx, file.Ino(in.NodeId), name)
+	defer change.End(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
 	if err != nil {
 		return f.status(ctx, err)
@@ -165,8 +166,8 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	ctx, change := f.kernel.changeName(ctx, file.Ino(h.NodeId), name)
-	defer change.end(&st)
+	ctx, change := f.kernel.ChangeName(ctx, file.Ino(h.NodeId), name)
+	defer change.End(&st)
 	gone, err := f.unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
@@ -222,14 +223,14 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	ctx, change := f.kernel.changeName(ctx, newDir, newName)
-	defer change.end(&st)
+	ctx, change := f.kernel.ChangeName(ctx, newDir, newName)
+	defer change.End(&st)
 	began := time.Now()
 	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
 	if err == nil && f.keeps.Load() {
-		f.kernel.moved(dir, newDir, began)
+		f.kernel.Moved(dir, newDir, began)
 		if in.Flags&unix.RENAME_EXCHANGE != 0 {
-			f.kernel.moved(newDir, dir, began)
+			f.kernel.Moved(newDir, dir, began)
 		}
 	}
 	f.lostName(gone)

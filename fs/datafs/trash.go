@@ -208,7 +208,7 @@ func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone fi
 		top, _ = f.cfg.Service.Lookup(ctx, dir, name) // RemoveTree reports what is wrong
 	}
 	gone, err = f.cfg.Service.RemoveTree(ctx, dir, name)
-	if moves, ok := f.cfg.Service.(Moves); ok && err == nil && top.IsDir() && !f.guest && f.kernel.knows(top.Ino) {
+	if moves, ok := f.cfg.Service.(Moves); ok && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
 		f.followMove(f.asNode(ctx), moves, top.Ino)
 	}
 	return gone, err

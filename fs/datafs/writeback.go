@@ -250,7 +250,7 @@ func (w bufferWriter) Claim(ctx context.Context, inos []file.Ino) error {
 // Lost makes the handles of these files stale, as a lost lock does.
 func (w bufferWriter) Lost(inos []file.Ino) {
 	for _, ino := range inos {
-		w.fs.kernels.stir(ino)
+		w.fs.kernels.Stir(ino)
 		if n := w.fs.open(ino); n != nil {
 			n.locked.Store(true)
 			n.mu.Lock()

@@ -1,4 +1,4 @@
-package datafs
+package kernelcache
 
 import (
 	"testing"
@@ -14,7 +14,6 @@ import (
 type oneLease struct{ attr file.Attr }
 
 func (l *oneLease) Leased(file.Ino) (file.Attr, time.Duration) { return l.attr, time.Hour }
-func (l *oneLease) SetKeeper(file.Keeper)                      {}
 
 func (l *oneLease) LeasedName(file.Ino, string) (file.Ino, time.Duration) {
 	return l.attr.Ino, time.Hour
@@ -23,23 +22,23 @@ func (l *oneLease) LeasedName(file.Ino, string) (file.Ino, time.Duration) {
 func TestALookUpPromisesOnlyAttributesThatTheKernelHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &oneLease{file.Attr{Ino: 7, Size: 1}}
-		k := newKernelCache(l)
+		k := New(l, false)
 		k.notify = func(uint64, int64, int64) fuse.Status { return fuse.OK }
 		look := func(when string, want time.Duration) {
 			t.Helper()
-			if _, got := k.promiseName(1, file.Root, "f", l.attr, func(file.Ino) bool { return true }); got != want {
+			if _, got := k.PromiseName(1, file.Root, "f", l.attr, func(file.Ino) bool { return true }); got != want {
 				t.Errorf("%s: promised for %v, want %v", when, got, want)
 			}
 			if coming := k.isComing(7); coming != (want > 0) {
 				t.Errorf("%s: the inode is coming: %v", when, coming)
 			}
-			if k.heard(&fuse.InHeader{Caller: fuse.Caller{Pid: 1}}); k.isComing(7) {
+			if k.Heard(&fuse.InHeader{Caller: fuse.Caller{Pid: 1}}); k.isComing(7) {
 				t.Errorf("%s: the inode is coming after its thread was heard again", when)
 			}
 		}
 		look("at first", 0)
 		time.Sleep(knownFor / 2)
-		look("later", keptFor)
+		look("later", KeptFor)
 		l.attr.Size++
 		look("after a change that no lease told of", 0)
 		time.Sleep(2 * knownFor)

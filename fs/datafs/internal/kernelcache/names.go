@@ -1,15 +1,13 @@
-package datafs
+package kernelcache
 
 import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -21,7 +19,7 @@ const (
 )
 
 // absentNames are the names of one directory that the kernel may keep as absent, each with the time of the answer.
-// While any is in doubt, the directory's attributes are not cached, so every path through it comes to checkAbsent.
+// While any is in doubt, the directory's attributes are not cached, so every path through it comes to Doubted.
 type absentNames struct {
 	leased   map[string]time.Time // the directory's lease says that they are still absent
 	doubted  map[string]time.Time // they may exist by now
@@ -46,19 +44,19 @@ func (s *absentNames) doubtAll(now time.Time) {
 
 // prune forgets the names that have expired.
 func (s *absentNames) prune(now time.Time) {
-	expired := func(_ string, at time.Time) bool { return now.Sub(at) > keptMost }
+	expired := func(_ string, at time.Time) bool { return now.Sub(at) > KeptMost }
 	maps.DeleteFunc(s.leased, expired)
 	maps.DeleteFunc(s.doubted, expired)
 	s.pruned = now
 }
 
-// promiseAbsent gives the time to live of a name that a LOOKUP has not found.
-func (k *kernelCache) promiseAbsent(thread uint32, dir file.Ino, name string) time.Duration {
+// PromiseAbsent gives the time to live of a name that a LOOKUP has not found.
+func (k *Cache) PromiseAbsent(thread uint32, dir file.Ino, name string) time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
 	d := k.inodeLocked(dir, now)
-	if d == nil || thread == 0 || now.Sub(d.shutAt) < shutRest || strings.HasPrefix(name, pagesName) {
+	if d == nil || thread == 0 || now.Sub(d.shutAt) < shutRest {
 		return 0
 	}
 	if d.misses++; d.misses <= uncachedMisses || !k.leasedAbsent(dir, name) {
@@ -68,7 +66,7 @@ func (k *kernelCache) promiseAbsent(thread uint32, dir file.Ino, name string) ti
 		d.absent = &absentNames{leased: map[string]time.Time{}, doubted: map[string]time.Time{}}
 	}
 	s := d.absent
-	if now.Sub(s.pruned) > keptFor {
+	if now.Sub(s.pruned) > KeptFor {
 		s.prune(now)
 	}
 	if s.inDoubt() || now.Sub(s.lost) < shutRest || len(s.leased) >= maxAbsent {
@@ -76,35 +74,17 @@ func (k *kernelCache) promiseAbsent(thread uint32, dir file.Ino, name string) ti
 	}
 	s.leased[name] = now
 	k.answers[thread] = answer{dir: dir, at: now}
-	return keptFor
+	return KeptFor
 }
 
 // leasedAbsent tells whether a name is absent under a lease that outlasts a cache entry.
-func (k *kernelCache) leasedAbsent(dir file.Ino, name string) bool {
+func (k *Cache) leasedAbsent(dir file.Ino, name string) bool {
 	ino, left := k.leases.LeasedName(dir, name)
-	return ino == 0 && left >= keptMost
+	return ino == 0 && left >= KeptMost
 }
 
-// checkAbsent comes before the answer to a GETATTR. It looks up the absent names that are in doubt, and shuts the
-// directory if one exists, or if waiting for them to expire is faster.
-func (f *FS) checkAbsent(cancel <-chan struct{}, h *fuse.InHeader) {
-	k, dir := f.kernel, file.Ino(h.NodeId)
-	names := k.doubted(dir)
-	if len(names) == 0 {
-		return
-	}
-	ctx, stop := f.context(cancel, h, keptFor)
-	defer stop()
-	ctx = f.asNode(ctx) // the names may be another user's
-	for _, name := range names {
-		if _, err := f.cfg.Service.Lookup(ctx, dir, name); err == nil || dc.KindOf(err) != dc.NotFound {
-			k.refute(dir, name)
-		}
-	}
-}
-
-// doubted gives the absent names of a directory that are still in doubt. It gives none if the directory is shut.
-func (k *kernelCache) doubted(dir file.Ino) []string {
+// Doubted gives the absent names of a directory that are still in doubt. It gives none if the directory is shut.
+func (k *Cache) Doubted(dir file.Ino) []string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	d := k.inodes[dir]
@@ -124,12 +104,12 @@ func (k *kernelCache) doubted(dir file.Ino) []string {
 	return slices.Collect(maps.Keys(s.doubted))
 }
 
-// refute shuts a directory because of a name that may exist. If this kernel is creating it, that ends the doubt sooner.
-func (k *kernelCache) refute(dir file.Ino, name string) {
+// Refute shuts a directory because of a name that may exist. If this kernel is creating it, that ends the doubt sooner.
+func (k *Cache) Refute(dir file.Ino, name string) {
 	for creating := true; creating; {
 		k.withdraw(func(now time.Time) {
 			d := k.inodes[dir]
-			cached := d != nil && d.absent != nil && now.Sub(d.absent.doubted[name]) < keptMost
+			cached := d != nil && d.absent != nil && now.Sub(d.absent.doubted[name]) < KeptMost
 			if creating = cached && d.absent.creating == name; cached && !creating {
 				k.shutLocked(dir, d, now)
 			}
@@ -140,29 +120,29 @@ func (k *kernelCache) refute(dir file.Ino, name string) {
 	}
 }
 
-// A nameChange is a request that creates, replaces or removes a name. If it succeeds, the kernel updates the name and
+// A NameChange is a request that creates, replaces or removes a name. If it succeeds, the kernel updates the name and
 // invalidates the directory's times by itself, so the directory needs no notification.
-type nameChange struct {
-	kernel *kernelCache
+type NameChange struct {
+	kernel *Cache
 	dir    file.Ino
 	name   string
 }
 
 type nameChangeKey struct{}
 
-// changeName begins a change, which must be made with the returned ctx, and then ended.
-func (k *kernelCache) changeName(ctx context.Context, dir file.Ino, name string) (context.Context, *nameChange) {
-	c := &nameChange{k, dir, name}
+// ChangeName begins a change, which must be made with the returned ctx, and then ended.
+func (k *Cache) ChangeName(ctx context.Context, dir file.Ino, name string) (context.Context, *NameChange) {
+	c := &NameChange{k, dir, name}
 	return context.WithValue(ctx, nameChangeKey{}, c), c
 }
 
 // sendingLocked is called before the change is sent. d is its directory.
-func (c *nameChange) sendingLocked(d *keptInode, now time.Time) {
+func (c *NameChange) sendingLocked(d *keptInode, now time.Time) {
 	k := c.kernel
 	k.endListingLocked(d)
 	d.misses = 0
 	if s := d.absent; s != nil { // other nodes can see the name before this kernel does
-		if at := s.leased[c.name]; now.Sub(at) < keptMost {
+		if at := s.leased[c.name]; now.Sub(at) < KeptMost {
 			s.doubted[c.name] = at
 		}
 		delete(s.leased, c.name)
@@ -174,8 +154,8 @@ func (c *nameChange) sendingLocked(d *keptInode, now time.Time) {
 	}
 }
 
-// end is called with the request's status, before that is sent.
-func (c *nameChange) end(st *fuse.Status) {
+// End is called with the request's status, before that is sent.
+func (c *NameChange) End(st *fuse.Status) {
 	k := c.kernel
 	k.withdraw(func(now time.Time) {
 		d := k.inodes[c.dir]
@@ -194,7 +174,7 @@ func (c *nameChange) end(st *fuse.Status) {
 			return
 		}
 		// The name stays absent until the caller wakes. That is wrong only if somebody else changes the file before.
-		if ino, left := k.leases.LeasedName(c.dir, c.name); ino != 0 && left >= keptMost {
+		if ino, left := k.leases.LeasedName(c.dir, c.name); ino != 0 && left >= KeptMost {
 			if n := k.inodeLocked(ino, now); n != nil {
 				n.created = keptName{c.dir, now}
 				delete(s.doubted, c.name)

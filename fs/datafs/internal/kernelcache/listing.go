@@ -1,4 +1,4 @@
-package datafs
+package kernelcache
 
 import (
 	"encoding/binary"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -15,9 +16,9 @@ const (
 	direntNameLenAt = 16     // the offset of namelen in struct fuse_dirent
 )
 
-// A listing describes the entries of one version of a directory in the kernel's pages. One handle at a time uses those
-// pages, for keptFor at most. Its fields are guarded by kernelCache.mu. See docs/design/mount.md#listings.
-type listing struct {
+// A Listing describes the entries of one version of a directory in the kernel's pages. One handle at a time uses those
+// pages, for KeptFor at most. Its fields are guarded by Cache.mu. See docs/design/mount.md#listings.
+type Listing struct {
 	attr  file.Attr
 	names []string // by offset, as in positions; nil until a handle has read to the end
 
@@ -30,45 +31,44 @@ type listing struct {
 	dropped  chan struct{} // closed when the drop is over; nil until it begins
 }
 
-// openListing lets a new handle of the directory a use the kernel's pages if it can, and tells whether it does.
-func (k *kernelCache) openListing(h *dirHandle, a file.Attr) bool {
-	uses, dropping := k.tryListing(h, a)
+// OpenListing lets a new handle of the directory a use the kernel's pages if it can. It returns their listing,
+// or nil, and the names that they have by offset.
+func (k *Cache) OpenListing(a file.Attr) (*Listing, []string) {
+	l, names, dropping := k.tryListing(a)
 	if dropping {
 		k.flush()
-		uses, _ = k.tryListing(h, a)
+		l, names, _ = k.tryListing(a)
 	}
-	return uses
+	return l, names
 }
 
-func (k *kernelCache) tryListing(h *dirHandle, a file.Attr) (uses, dropping bool) {
+func (k *Cache) tryListing(a file.Attr) (_ *Listing, names []string, dropping bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	d, now := k.inodes[a.Ino], time.Now()
 	leased, left := k.leases.Leased(a.Ino)
-	if k.inherited || !d.mayDiscard(a, now) || leased != a || left < keptMost {
-		return false, false
+	if k.inherited || !d.mayDiscard(a, now) || leased != a || left < KeptMost {
+		return nil, nil, false
 	}
 	l := k.compareListingLocked(d, a)
 	if l == nil { // not every kernel drops the old pages at an open without FOPEN_KEEP_CACHE
-		d.listing = &listing{attr: a, stale: true}
+		d.listing = &Listing{attr: a, stale: true}
 		k.dropLocked(d.listing)
-		return false, true
+		return nil, nil, true
 	}
 	if l.stale || l.expiry != nil {
-		return false, false
+		return nil, nil, false
 	}
 	l.leased, l.dropped = now.Add(left), nil
-	l.expiry = time.AfterFunc(keptFor, func() { k.withdraw(func(time.Time) { k.endListingLocked(d) }) })
-	h.listing, h.positions.names = l, slices.Clip(l.names)
-	return true, false
+	l.expiry = time.AfterFunc(KeptFor, func() { k.withdraw(func(time.Time) { k.endListingLocked(d) }) })
+	return l, slices.Clip(l.names), false
 }
 
-// completeListing tells whether the kernel may keep what a handle has read up to the end. The caller holds h.mu.
-func (k *kernelCache) completeListing(h *dirHandle) bool {
+// CompleteListing tells whether the kernel may keep the names that l's handle has read up to the end.
+func (k *Cache) CompleteListing(l *Listing, names []string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	l, names := h.listing, h.positions.names
-	if a, left := k.leases.Leased(h.ino); l.ended || a != l.attr || left <= 0 {
+	if a, left := k.leases.Leased(l.attr.Ino); l.ended || a != l.attr || left <= 0 {
 		return false
 	}
 	if l.names == nil && len(names) <= min(maxListing, 2*k.limit-k.listed) {
@@ -78,16 +78,16 @@ func (k *kernelCache) completeListing(h *dirHandle) bool {
 	return l.names != nil
 }
 
-// endUncached answers a READDIR at the end of a directory with a truncated entry, which the kernel skips. After an
+// EndUncached answers a READDIR at the end of a directory with a truncated entry, which the kernel skips. After an
 // empty answer it would take its pages to be complete, and list from them.
-func endUncached(out *fuse.DirEntryList) {
+func EndUncached(out *fuse.DirEntryList) {
 	if out.AddDirEntry(fuse.DirEntry{Name: "."}) {
-		binary.NativeEndian.PutUint32(out.Bytes()[direntNameLenAt:], nameMax)
+		binary.NativeEndian.PutUint32(out.Bytes()[direntNameLenAt:], dc.MaxNameBytes)
 	}
 }
 
-func (k *kernelCache) closeListing(h *dirHandle) {
-	l := h.listing
+// CloseListing is called when the handle of l, which may be nil, is released.
+func (k *Cache) CloseListing(l *Listing) {
 	if l == nil {
 		return
 	}
@@ -95,12 +95,12 @@ func (k *kernelCache) closeListing(h *dirHandle) {
 	defer k.mu.Unlock()
 	l.expiry.Stop()
 	if l.expiry = nil; l.ended {
-		k.inodes[h.ino].listing = nil
+		k.inodes[l.attr.Ino].listing = nil
 	}
 }
 
 // endListingLocked gives up the listing of d, if it has one. The next one can begin when its handle is closed.
-func (k *kernelCache) endListingLocked(d *keptInode) {
+func (k *Cache) endListingLocked(d *keptInode) {
 	l := d.listing
 	if l == nil || l.ended {
 		return
@@ -110,15 +110,15 @@ func (k *kernelCache) endListingLocked(d *keptInode) {
 	switch {
 	case l.expiry == nil:
 		d.listing = nil
-	case l.stale && time.Now().Before(l.leased): // otherwise the daemon was paused, and checkListing takes over
+	case l.stale && time.Now().Before(l.leased): // otherwise the daemon was paused, and CheckListing takes over
 		k.dropLocked(l)
 	}
 }
 
 // compareListingLocked ends the listing of d unless it is of the attributes a, and gives the listing that d has then.
-func (k *kernelCache) compareListingLocked(d *keptInode, a file.Attr) *listing {
+func (k *Cache) compareListingLocked(d *keptInode, a file.Attr) *Listing {
 	if d.listing == nil && k.crashed { // any directory may have had a handle that used the pages
-		d.listing = &listing{attr: file.Attr{Ino: a.Ino}, ended: true, stale: true}
+		d.listing = &Listing{attr: file.Attr{Ino: a.Ino}, ended: true, stale: true}
 	}
 	if l := d.listing; l != nil && l.attr != a {
 		l.chmodded = l.chmodded || !standsFor(l.attr, a)
@@ -127,11 +127,11 @@ func (k *kernelCache) compareListingLocked(d *keptInode, a file.Attr) *listing {
 	return d.listing
 }
 
-func (l *listing) isStale() bool { return l != nil && l.stale }
+func (l *Listing) isStale() bool { return l != nil && l.stale }
 
-// checkListing deals with pages that a paused or killed daemon could not drop in time. It gives the mtime for the
+// CheckListing deals with pages that a paused or killed daemon could not drop in time. It gives the mtime for the
 // answer to a GETATTR, which the kernel sends before it lists the directory from the start.
-func (k *kernelCache) checkListing(a file.Attr) (mtime int64) {
+func (k *Cache) CheckListing(a file.Attr) (mtime int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	d := k.inodeLocked(a.Ino, time.Now())
@@ -156,7 +156,7 @@ func (k *kernelCache) checkListing(a file.Attr) (mtime int64) {
 // dropLocked begins to drop stale pages, and flush waits for that. The kernel must have the directory's owner and
 // mode, because it discards the attributes that are in flight. It locks a page while it copies entries to a reader,
 // whose page fault can take any time, so the drop has a goroutine of its own.
-func (k *kernelCache) dropLocked(l *listing) {
+func (k *Cache) dropLocked(l *Listing) {
 	if l.dropped != nil {
 		return
 	}

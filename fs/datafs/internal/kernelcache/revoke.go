@@ -1,4 +1,4 @@
-package datafs
+package kernelcache
 
 import (
 	"context"
@@ -11,71 +11,72 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// kernelCaches passes the end of leases on to the caches of the node's mount and of its tasks' connections.
-type kernelCaches struct {
+// A Set passes the end of leases on to the caches of the node's mount and of its tasks' connections.
+type Set struct {
 	mu     sync.Mutex
-	caches []*kernelCache // copied on change
+	caches []*Cache // copied on change
 }
 
-var _ file.Keeper = (*kernelCaches)(nil)
+var _ file.Keeper = (*Set)(nil)
 
-// byKernel is the key under which the ctx of a request has the kernelCache of its connection.
+// byKernel is the key under which the ctx of a request has the Cache of its connection.
 type byKernel struct{}
 
-// Attach lets the kernel cache answers, if it is recent enough. It must be called before the first request; Init does
-// that. notify is fuse.Server.InodeNotify, inherited says that earlier daemons have served the connection, and crashed
+// WithOrigin marks the ctx of a request of k's connection; see [Set.Changing].
+func (k *Cache) WithOrigin(ctx context.Context) context.Context {
+	return context.WithValue(ctx, byKernel{}, k)
+}
+
+// Attach lets the kernel cache answers if it is recent enough, and tells whether it is. It must be called before the
+// first request. inherited says that earlier daemons have served the connection until this one started, and crashed
 // that one of them has not stopped cleanly.
-func (f *FS) Attach(settings *fuse.InitIn, notify notifier, inherited, crashed bool) {
-	k := f.kernel
-	f.kernels.add(k)
+func (k *Cache) Attach(settings *fuse.InitIn, notify Notifier, started time.Time, inherited, crashed bool) bool {
 	if settings.Minor < notifyMinor {
-		return
+		return false
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.notify, k.inherited, k.crashed = notify, inherited, crashed; inherited {
-		k.openAt = f.started.Add(keptMost)
+		k.openAt = started.Add(KeptMost)
 	}
-	f.keeps.Store(true)
+	return true
 }
 
-// AwaitExpiry blocks until the names that the kernel has cached so far have expired.
-func (f *FS) AwaitExpiry() { time.Sleep(keptMost) }
-
-func (c *kernelCaches) add(k *kernelCache) {
+// Add includes a connection that is about to be served.
+func (c *Set) Add(k *Cache) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.caches = append(slices.Clip(c.caches), k)
 }
 
-// remove forgets a connection that is no longer served.
-func (c *kernelCaches) remove(k *kernelCache) {
+// Remove forgets a connection that is no longer served.
+func (c *Set) Remove(k *Cache) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.caches = slices.DeleteFunc(slices.Clone(c.caches), func(other *kernelCache) bool { return other == k })
+	c.caches = slices.DeleteFunc(slices.Clone(c.caches), func(other *Cache) bool { return other == k })
 }
 
-func (c *kernelCaches) all() []*kernelCache {
+func (c *Set) all() []*Cache {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.caches
 }
 
 // Revoked implements file.Keeper.
-func (c *kernelCaches) Revoked(inos []file.Ino) { c.Changing(context.Background(), inos) }
+func (c *Set) Revoked(inos []file.Ino) { c.Changing(context.Background(), inos) }
 
 // RevokedAll implements file.Keeper.
-func (c *kernelCaches) RevokedAll() {
+func (c *Set) RevokedAll() {
 	for _, k := range c.all() {
-		k.revokeAll()
+		k.RevokeAll()
 	}
 }
 
 // Changing implements file.Keeper. The kernel knows what a request does to the names of its own connection. For all
 // other connections the change is a revocation.
-func (c *kernelCaches) Changing(ctx context.Context, inos []file.Ino) {
-	origin, _ := ctx.Value(byKernel{}).(*kernelCache)
-	change, _ := ctx.Value(nameChangeKey{}).(*nameChange)
+func (c *Set) Changing(ctx context.Context, inos []file.Ino) {
+	origin, _ := ctx.Value(byKernel{}).(*Cache)
+	change, _ := ctx.Value(nameChangeKey{}).(*NameChange)
 	for _, k := range c.all() {
 		k.withdraw(func(now time.Time) {
 			for _, ino := range inos {
@@ -93,13 +94,15 @@ func (c *kernelCaches) Changing(ctx context.Context, inos []file.Ino) {
 	}
 }
 
-func (c *kernelCaches) stir(ino file.Ino) {
+// Stir takes back the attributes and pages of a file that is about to change in ways that leases do not tell of.
+func (c *Set) Stir(ino file.Ino) {
 	for _, k := range c.all() {
 		k.stir(ino)
 	}
 }
 
-func (k *kernelCache) revokeAll() {
+// RevokeAll takes back all that the kernel keeps.
+func (k *Cache) RevokeAll() {
 	k.withdraw(func(now time.Time) {
 		for ino, n := range k.inodes {
 			k.loseLocked(ino, n, now)
@@ -108,8 +111,8 @@ func (k *kernelCache) revokeAll() {
 }
 
 // invalidateLocked queues a notification if the kernel may have cached the attributes.
-func (k *kernelCache) invalidateLocked(ino file.Ino, n *keptInode, now time.Time) {
-	if now.Sub(n.promised) < keptMost {
+func (k *Cache) invalidateLocked(ino file.Ino, n *keptInode, now time.Time) {
+	if now.Sub(n.promised) < KeptMost {
 		k.queue = append(k.queue, ino)
 	}
 	n.promised = time.Time{}
@@ -117,7 +120,7 @@ func (k *kernelCache) invalidateLocked(ino file.Ino, n *keptInode, now time.Time
 
 // withdraw runs fn under the lock, and blocks until all that is queued, also by others, is invalidated or has expired.
 // Invalidating attributes takes no lock that a system call holds, so a request handler may call this.
-func (k *kernelCache) withdraw(fn func(now time.Time)) {
+func (k *Cache) withdraw(fn func(now time.Time)) {
 	k.mu.Lock()
 	fn(time.Now())
 	queued := len(k.queue)+len(k.drops) > 0
@@ -128,13 +131,13 @@ func (k *kernelCache) withdraw(fn func(now time.Time)) {
 }
 
 // flush is the blocking part of withdraw.
-func (k *kernelCache) flush() {
+func (k *Cache) flush() {
 	k.sending.Lock()
 	defer k.sending.Unlock()
 	k.mu.Lock()
 	inos, drops := k.queue, k.drops
 	k.mu.Unlock()
-	expiry := time.Now().Add(keptMost)
+	expiry := time.Now().Add(KeptMost)
 	for _, ino := range inos {
 		for !k.invalidate(ino) && time.Now().Before(expiry) {
 			time.Sleep(shutLook)
@@ -143,7 +146,7 @@ func (k *kernelCache) flush() {
 	for _, dropped := range drops {
 		select {
 		case <-dropped:
-		case <-time.After(time.Until(expiry)): // checkListing takes over
+		case <-time.After(time.Until(expiry)): // CheckListing takes over
 		}
 	}
 	k.mu.Lock()
@@ -152,7 +155,7 @@ func (k *kernelCache) flush() {
 }
 
 // invalidate sends one notification, and tells whether that was enough.
-func (k *kernelCache) invalidate(ino file.Ino) bool {
+func (k *Cache) invalidate(ino file.Ino) bool {
 	coming := k.isComing(ino)
 	st := k.notify(uint64(ino), -1, 0) // no pages: dropping them waits for reads
 	return st == fuse.OK || st == fuse.ENOENT && !coming
@@ -160,8 +163,16 @@ func (k *kernelCache) invalidate(ino file.Ino) bool {
 
 // isComing tells whether the kernel may yet make an inode from the answer to a LOOKUP that promises its attributes.
 // Until then no notification finds it.
-func (k *kernelCache) isComing(ino file.Ino) bool {
+func (k *Cache) isComing(ino file.Ino) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.inFlightLocked(func(a answer) bool { return a.attr.Ino == ino && a.kept && a.dir != 0 })
+}
+
+// Knows tells whether the kernel has an inode.
+func (k *Cache) Knows(ino file.Ino) bool {
+	k.mu.Lock()
+	notify := k.notify
+	k.mu.Unlock()
+	return notify != nil && notify(uint64(ino), -1, 0) == fuse.OK
 }
