@@ -95,7 +95,7 @@ type renameID struct {
 // Row is nil if there is no such record. A row that has gone to another group counts as it was last in this one.
 func (v *Viewer) follow(key []byte, revision uint64) Entry {
 	var renames []renameID
-	end := Entry{Key: key}
+	end, followed := Entry{Key: key}, *v.followed
 	for {
 		u := v.endAt(key, revision)
 		if u.row != nil {
@@ -106,17 +106,17 @@ func (v *Viewer) follow(key []byte, revision uint64) Entry {
 		}
 		key, revision = u.movedTo, u.revision
 		id := renameID{string(key), revision}
-		if known, ok := v.followed[id]; ok {
+		if known, ok := followed[id]; ok {
 			end = known
 			break
 		}
 		renames = append(renames, id)
 	}
-	if len(v.followed) >= maxFollowed {
-		clear(v.followed)
+	if len(followed) >= maxFollowed {
+		clear(followed)
 	}
 	for _, id := range renames {
-		v.followed[id] = end
+		followed[id] = end
 	}
 	return end
 }

@@ -24,7 +24,7 @@ type Viewer struct {
 	caller *command.KVCaller
 	today  *Guard
 
-	followed map[renameID]Entry // where renamed rows have ended up
+	followed *map[renameID]Entry // where renamed rows have ended up; a pointer keeps Viewer comparable
 }
 
 // NewViewer returns the viewer of a caller on the present rows of a table; nil if there is no caller, or it is root.
@@ -32,7 +32,7 @@ func NewViewer(op string, now Rows, table uint64, c *command.KVCaller) *Viewer {
 	if c.GetUid() == 0 {
 		return nil
 	}
-	v := &Viewer{now: now, table: table, caller: c, followed: map[renameID]Entry{}}
+	v := &Viewer{now: now, table: table, caller: c, followed: &map[renameID]Entry{}}
 	v.today = newGuard(op, c, v.last)
 	return v
 }
