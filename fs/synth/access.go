@@ -18,7 +18,7 @@ import (
 func WithGroups(ctx context.Context) context.Context {
 	p, _ := dc.PrincipalOf(ctx)
 	v, ok := ctx.Value(visitKey{}).(visit)
-	if !ok || p.UID == 0 || p.Groups != nil || v.door.guest != nil {
+	if !ok || !v.lacksGroups(p) {
 		return ctx
 	}
 	if p.Groups = Groups(v.pid); p.Groups == nil {
@@ -30,12 +30,22 @@ func WithGroups(ctx context.Context) context.Context {
 // Creating returns the principal of ctx with its supplementary groups and its umask, for a control file that makes
 // other files for its opener. A process that the daemon cannot see has neither.
 func Creating(ctx context.Context) dc.Principal {
-	p, _ := dc.PrincipalOf(WithGroups(ctx))
-	if v, ok := ctx.Value(visitKey{}).(visit); ok {
-		umask, _ := strconv.ParseUint(string(statusLine(v.pid, "Umask")), 8, 32)
-		p.Umask = uint32(umask)
+	p, _ := dc.PrincipalOf(ctx)
+	v, ok := ctx.Value(visitKey{}).(visit)
+	if !ok {
+		return p
 	}
+	status := readStatus(v.pid)
+	if v.lacksGroups(p) {
+		p.Groups = append([]uint32{}, status.groups()...)
+	}
+	umask, _ := strconv.ParseUint(string(status.line("Umask")), 8, 32)
+	p.Umask = uint32(umask)
 	return p
+}
+
+func (v visit) lacksGroups(p dc.Principal) bool {
+	return p.UID != 0 && p.Groups == nil && v.door.guest == nil
 }
 
 type descriptorKey struct{}

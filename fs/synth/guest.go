@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -110,9 +111,23 @@ func Privileged(ctx context.Context) bool {
 // if there is no such process.
 type procStatus []byte
 
-func readStatus(pid uint32) procStatus {
-	status, _ := os.ReadFile(procPath(pid, "status"))
-	return status
+// readStatus avoids os.ReadFile, which takes twice as long, since it is called for each change by path.
+func readStatus(pid uint32) (status procStatus) {
+	fd, err := unix.Open(procPath(pid, "status"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	defer unix.Close(fd)
+	for {
+		status = slices.Grow(status, 2*dc.KiB)
+		n, err := unix.Read(fd, status[len(status):cap(status)])
+		if err != nil {
+			return nil
+		}
+		if status = status[:len(status)+n]; len(status) < cap(status) { // the kernel gives all that fits
+			return status
+		}
+	}
 }
 
 // line returns the value of a line other than the first.
