@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -174,11 +175,26 @@ func (c *cluster) countDeferred(t *testing.T) {
 func (c *cluster) inOneAndThreeGroups(t *testing.T, rounds int, do func(round int)) {
 	for i := range 2 * rounds {
 		if i == rounds {
+			c.awaitAllUp(t)
 			c.run(t, "data", "spread", "--groups", "3", "--dirs", "all")
 		}
 		do(i % rounds)
 	}
 	c.checkData(t)
+}
+
+// awaitAllUp waits until meta has heard from every node. One that was paused counts as down until its next heartbeat.
+func (c *cluster) awaitAllUp(t *testing.T) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		type node struct{ State string }
+		var status struct{ Nodes []node }
+		out, _ := c.dcctl("status", "--json")
+		_ = json.NewDecoder(strings.NewReader(out)).Decode(&status) // a warning may follow; it is asked again
+		if slices.Equal(status.Nodes, slices.Repeat([]node{{"up"}}, nodes)) {
+			return
+		}
+	}
+	t.Fatalf("a node stays down\n%s", c.state())
 }
 
 // checkData waits for a clean check. A block that was written while a node was down has two copies until its repair.
@@ -215,7 +231,7 @@ func (c *cluster) leader(t *testing.T) int {
 			Groups []struct{ Name, Leader string }
 		}
 		out, _ := c.dcctl("status", "--json")
-		_ = json.Unmarshal([]byte(out), &status) // it is asked again
+		_ = json.NewDecoder(strings.NewReader(out)).Decode(&status) // a warning may follow; it is asked again
 		for _, g := range status.Groups {
 			if n, _ := strconv.Atoi(g.Leader); g.Name == "data/0" && n > 0 {
 				return n
