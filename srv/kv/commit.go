@@ -9,10 +9,9 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/gate"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -54,7 +53,7 @@ func (s *Service) Commit(ctx context.Context, r *dcpb.KVCommitRequest) (*command
 	if r.Refusal != nil {
 		return a.refuse(ctx, 0, r.Refusal.Err())
 	}
-	brief, cancel := withTimeToAnswer(ctx)
+	brief, cancel := gate.WithTimeToAnswer(ctx)
 	defer cancel()
 	for _, p := range r.Parts {
 		if err := a.addPart(brief, r.Header, p); err != nil {
@@ -64,11 +63,6 @@ func (s *Service) Commit(ctx context.Context, r *dcpb.KVCommitRequest) (*command
 	if table, err := a.prepareAll(brief); err != nil {
 		return a.refuse(ctx, table, err)
 	}
-	release, err := t.awaitParts(brief, r.Header, a.decision)
-	if err != nil {
-		return a.refuse(ctx, 0, err)
-	}
-	defer release()
 	return a.decide(ctx)
 }
 
@@ -124,7 +118,7 @@ func (a *attempt) prepareAll(ctx context.Context) (refusedTable uint64, err erro
 	if err != nil {
 		return 0, err
 	}
-	a.outbox.begin(c.Id, namedBy(c))
+	a.outbox.begin(c.Id, rowsOfParts(c.Parts))
 	kv.NoteRewrites(c.Parts)
 	for _, g := range slices.Sorted(maps.Keys(byGroup)) {
 		if table, err := a.prepareIn(ctx, g, byGroup[g]); err != nil {
@@ -163,7 +157,7 @@ func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refused
 	for _, i := range parts {
 		c.Parts = append(c.Parts, a.decision.Parts[i])
 	}
-	c.Finish = a.outbox.piggyback(g, namedBy(c))
+	c.Finish = a.outbox.piggyback(g, rowsOfParts(c.Parts))
 	res, err := a.carry(ctx, g, c)
 	if res.GetRefusal() == nil {
 		a.asked = append(a.asked, g)
@@ -186,12 +180,18 @@ func (a *attempt) prepareIn(ctx context.Context, g uint64, parts []int) (refused
 
 func (a *attempt) decide(ctx context.Context) (*command.KVResult, error) {
 	c := a.decision
-	if c.Id == nil {
-		return a.propose(ctx, a.r, a.request, c)
+	if c.Id != nil {
+		c.Forget = a.outbox.takeFinished()
 	}
-	c.Forget = a.outbox.takeFinished()
-	res, err := a.propose(ctx, a.r, a.request, c)
-	if len(res.GetOutcomes()) > 0 && bytes.Equal(res.Outcomes[0].Id, c.Id) {
+	p := a.newProposal(a.request, c)
+	res, err := p.run(ctx)
+	switch {
+	case !p.encoded:
+		a.forgetLater(c.Forget)
+		return a.refuse(ctx, 0, err)
+	case c.Id == nil:
+		return res, err
+	case len(res.GetOutcomes()) > 0 && bytes.Equal(res.Outcomes[0].Id, c.Id):
 		return res, nil // the event kv.Decided has put it into the outbox
 	}
 	a.forgetLater(c.Forget)
@@ -209,21 +209,10 @@ func (a *attempt) refuse(ctx context.Context, table uint64, why error) (*command
 	case dc.Unavailable, dc.NotLeader, dc.Interrupted:
 		why = dc.Errorf(dc.WrongEpoch, opTxn, "", "aborted while locking its rows: %v", why)
 	}
-	return a.propose(ctx, a.r, a.request, &command.KVDecide{Refusal: command.NewRefusal(why), RefusedTable: table})
+	return a.newProposal(a.request, &command.KVDecide{Refusal: command.NewRefusal(why), RefusedTable: table}).run(ctx)
 }
 
 func (a *attempt) abort() { a.outbox.add(&command.KVOutcome{Id: a.decision.Id, Participants: a.asked}) }
-
-// partsOf returns the parts of a transaction that a command runs or prepares in its own group.
-func partsOf(op proto.Message) []*command.KVPart {
-	switch c := op.(type) {
-	case *command.KVPrepare:
-		return c.Parts
-	case *command.KVDecide:
-		return slices.DeleteFunc(slices.Clone(c.Parts), func(p *command.KVPart) bool { return p.Vote != nil })
-	}
-	return nil
-}
 
 // resolve answers a participant about the transactions that this leader is not working on.
 func (t *term) resolve(ctx context.Context, ids [][]byte) (*command.KVResult, error) {

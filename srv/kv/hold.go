@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -71,14 +70,12 @@ func (t *term) hold(ctx context.Context, table uint64) (release func()) {
 	}
 }
 
-// passHolds waits for the earlier holds of the tables of a KVPrepare, KVDecide or KVLend. Later ones wait for done.
-func (t *term) passHolds(ctx context.Context, op proto.Message) (done func(), err error) {
-	if c, ok := op.(*command.KVDecide); ok && len(c.Id) == 0 { // all its rows are in this group
-		return func() {}, nil
-	}
-	w := t.holds.enter(deciding, namedBy(op))
-	if c, ok := op.(*command.KVPrepare); ok && len(w.ahead) > 0 {
-		err = t.finishCarried(ctx, c)
+// passHolds waits for the earlier holds of the tables of some rows. Later ones wait for done. prepare is nil for a
+// KVDecide or a KVLend.
+func (t *term) passHolds(ctx context.Context, prepare *command.KVPrepare, rows rowSet) (done func(), err error) {
+	w := t.holds.enter(deciding, rows)
+	if prepare != nil && len(w.ahead) > 0 {
+		err = t.finishCarried(ctx, prepare)
 	}
 	if err == nil {
 		err = t.awaitAhead(ctx, w)

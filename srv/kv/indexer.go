@@ -181,13 +181,11 @@ func (t *term) awaitText(ctx context.Context, table uint64, limit time.Duration,
 
 // paceBulk delays a command that can change rows faster than they are indexed: a load, a batch of transactions, or a
 // part of a move. Puts are not delayed, because readers would then give up waiting for a replacement.
-func (s *Service) paceBulk(ctx context.Context, g dc.GroupID, table uint64) {
-	if t := s.leaders.Of(g); t != nil {
-		nowMs := t.r.Clock()
-		t.awaitText(ctx, table, paceWait, func(x kv.TextIndex) bool {
-			return !x.Building() && x.LagMs(nowMs) > paceLag.Milliseconds()
-		})
-	}
+func (t *term) paceBulk(ctx context.Context, table uint64) {
+	nowMs := t.r.Clock()
+	t.awaitText(ctx, table, paceWait, func(x kv.TextIndex) bool {
+		return !x.Building() && x.LagMs(nowMs) > paceLag.Milliseconds()
+	})
 }
 
 // describeText completes the figures of a text index. The counts are exact when nothing is pending.

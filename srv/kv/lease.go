@@ -12,14 +12,12 @@ import (
 	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
 
-// Read leases on rows (docs/design/tables.md#read-leases). The invariant: no command enters the log while a node has a
-// lease on something that it may change, and no such lease is granted until it has been applied.
+// Read leases on rows (docs/design/tables.md#read-leases). The gate revokes them before it proposes a change.
 
 // LeaseTTL is how long a lease on a row lasts unless it is renewed.
 const LeaseTTL = time.Second
@@ -27,20 +25,17 @@ const LeaseTTL = time.Second
 // rowLeases are the leases that one term grants. The session of a connection is the id of its node.
 type rowLeases struct {
 	*lease.Table
-	ended     <-chan struct{} // the term
-	unread    error           // why the stored holders are not known; nothing is granted then
-	abandoned atomic.Int64    // counts proposals of unknown outcome
+	unread error // why the stored holders are not known; nothing is granted then
 
 	turn    chan struct{} // holds a token while the fields below are in use
 	holders []uint64      // the nodes that the stored list certainly has
 	unsure  bool          // it may have more
-	passed  int64         // this many abandoned proposals have been applied, or never will be
 }
 
 // beginLeases makes changes wait until the holders of earlier terms have connected here, or their leases have expired.
 func (t *term) beginLeases(ctx context.Context) {
 	l := &t.leases
-	l.Table, l.ended, l.turn = lease.New(LeaseTTL), ctx.Done(), make(chan struct{}, 1)
+	l.Table, l.turn = lease.New(LeaseTTL), make(chan struct{}, 1)
 	l.Lead()
 	l.unread = t.r.Local(func(rd storage.Reader) error {
 		l.holders = kv.Holders(rd)
@@ -52,45 +47,7 @@ func (t *term) beginLeases(ctx context.Context) {
 	context.AfterFunc(ctx, l.Resign)
 }
 
-func (s *Service) termOf(g dc.GroupID) (*term, error) {
-	if t := s.leaders.Of(g); t != nil {
-		return t, nil
-	}
-	return nil, dc.Errorf(dc.NotLeader, "kv", "", "this node does not lead group %s yet", g)
-}
-
-// withoutLeases runs change while no node has any of the leases.
-func (s *Service) withoutLeases(
-	ctx context.Context, g dc.GroupID, ids []leaseID, change func(context.Context) error,
-) error {
-	if !s.cfg.Leases || len(ids) == 0 {
-		return change(ctx)
-	}
-	t, err := s.termOf(g)
-	if err != nil {
-		return err
-	}
-	defer t.leases.Include(ids)
-	if err := t.leases.Exclude(ctx, ids); err != nil {
-		return err
-	}
-	err = change(replica.Until(ctx, t.leases.ended))
-	if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.Interrupted {
-		t.leases.abandoned.Add(1)
-	}
-	return err
-}
-
-// revokeRow sends the readers of a row back to the leader, where they wait for its replacement.
-func (s *Service) revokeRow(ctx context.Context, h *dcpb.Header, table uint64, key []byte) error {
-	nothing := func(context.Context) error { return nil }
-	return s.withoutLeases(ctx, dc.GroupID(h.GetGroup()), []leaseID{keyLease(table, key)}, nothing)
-}
-
 // storeHolders adds a node to the stored list of holders. With node 0 it removes those without a connection instead.
-//
-// A proposal that was abandoned may still be on its way. Commands are applied in the order of their proposal, so to
-// store the list again also waits for those.
 func (t *term) storeHolders(ctx context.Context, node uint64) error {
 	l := &t.leases
 	select {
@@ -99,7 +56,7 @@ func (t *term) storeHolders(ctx context.Context, node uint64) error {
 	case <-ctx.Done():
 		return dc.Errorf(dc.KindOf(ctx.Err()), "kv.lease", "", "waiting to record a holder: %w", ctx.Err())
 	}
-	nodes, abandoned := l.holders, l.abandoned.Load()
+	nodes := l.holders
 	switch {
 	case node == 0:
 		if connected, _ := l.Sessions(); connected != nil {
@@ -111,12 +68,12 @@ func (t *term) storeHolders(ctx context.Context, node uint64) error {
 		l.holders = nodes
 	case !slices.Contains(nodes, node):
 		nodes = append(slices.Clone(nodes), node)
-	case abandoned == l.passed:
+	default:
 		return nil
 	}
-	_, err := t.do(replica.Until(ctx, l.ended), &command.KVHolders{Nodes: nodes})
+	_, err := t.do(ctx, &command.KVHolders{Nodes: nodes})
 	if l.unsure = err != nil; err == nil {
-		l.holders, l.passed = nodes, abandoned
+		l.holders = nodes
 	}
 	return err
 }
@@ -187,7 +144,7 @@ func (s leaseService) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVLe
 		return nil, err
 	}
 	conn := t.leases.Conn(r.Header.GetHold().GetConnection())
-	since := t.leases.Seq() // before storeHolders: a proposal that is abandoned later counts as a change
+	since := t.leases.Seq()
 	grant := conn != nil && conn.Session == node && r.At == 0 && !r.Wait && t.storeHolders(ctx, node) == nil
 	answer, err := s.kv.Get(ctx, r)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 type leaseID = file.Ino
 
 const (
-	// groupLease is needed by every answer, and revoked by commands that changedBy does not know.
+	// groupLease is needed by every answer, and revoked by commands that footprintOf does not know.
 	groupLease leaseID = 2
 	// expiryLease is needed by what KVExpire can change, since that command names no keys.
 	expiryLease leaseID = 4
@@ -58,8 +58,8 @@ func neededLeases(table uint64, key []byte, row *dcpb.KVRowInfo) []leaseID {
 }
 
 // leases returns those that must be revoked before the command is proposed. Absent rows are never leased.
-func (w writeSet) leases() (ids []leaseID) {
-	for _, k := range w.keys {
+func (f *footprint) leases() (ids []leaseID) {
+	for _, k := range f.changed {
 		switch {
 		case k.Expires:
 			ids = append(ids, expiryLease)
@@ -71,10 +71,10 @@ func (w writeSet) leases() (ids []leaseID) {
 			ids = append(ids, groupLease)
 		}
 	}
-	if w.tree != nil {
-		ids = append(ids, treeLease(w.table, w.tree))
+	if f.tree.Name != "" {
+		ids = append(ids, treeLease(f.tree.Table, []byte(f.tree.Name)))
 	}
-	for _, key := range w.removed { // a directory gets a record of its own when its last row goes
+	for _, key := range f.removed { // a directory gets a record of its own when its last row goes
 		if dirs := parents([]byte(key.Name)); len(dirs) > 0 {
 			ids = append(ids, keyLease(key.Table, dirs[len(dirs)-1]))
 		}

@@ -3,14 +3,12 @@ package kv
 import (
 	"context"
 	"errors"
-	"math"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -142,56 +140,13 @@ func (s *Service) checkTarget(ctx context.Context, op string, who dc.Principal, 
 	return who.CheckReplace(op, string(c.To), dir, entry)
 }
 
-// proposeFor replicates a client's command under the id of its request, if the modes allow it.
-func (s *Service) proposeFor(
-	ctx context.Context, r replica.Replica, name string, h *dcpb.Header, op proto.Message,
-) (*command.KVResult, error) {
-	release, err := s.awaitRows(ctx, r.Group(), func() rowSet { return namedBy(op) })
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	if _, lends := op.(*command.KVLend); lends { // like a transaction, only when it has its row
-		t, err := s.termOf(r.Group())
-		if err != nil {
-			return nil, err
-		}
-		passed, err := t.passHolds(ctx, op)
-		if err != nil {
-			return nil, err
-		}
-		defer passed()
-	}
-	if !untrusted(h) {
-		return s.propose(ctx, r, rpc.RequestID(h), op)
-	}
-	refusal := s.checkChange(ctx, name, h, op)
-	if refusal == nil {
-		return s.propose(ctx, r, rpc.RequestID(h), op)
-	}
-	if !errors.Is(refusal, dc.WrongEpoch) {
-		return nil, refusal
-	}
-	// The rows are not here, so the command cannot be checked. But an earlier attempt may have been applied before they
-	// left, and after dc.WrongEpoch the client would apply it again elsewhere. So a command that can only fail takes
-	// its place: it gets the stored answer, or records that there will be none.
-	table, keys := keysOf(op)
-	failing := &command.KVPut{Table: table, Key: keys[0], IfCreated: math.MaxUint64}
-	res, err := s.propose(ctx, r, rpc.RequestID(h), failing)
-	switch dc.KindOf(err) {
-	case dc.Stale, dc.IsDir, dc.NotDir: // the rows have arrived meanwhile
-		return nil, refusal
-	}
-	return res, err
-}
-
-// leaveRefusal takes the results of step. A change that may not hold up readers goes on without, and is refused by its
-// own check: if it is a repeated request, it must get its stored result.
-func leaveRefusal(done func(), err error) (func(), error) {
+// leaveRefusal takes a replacement and the result of its check. A change that may not hold up readers goes on without,
+// and is refused by its own check: if it is a repeated request, it must get its stored result.
+func leaveRefusal(replacement uint64, err error) (uint64, error) {
 	if errors.Is(err, dc.Denied) {
-		return func() {}, nil
+		return 0, nil
 	}
-	return done, err
+	return replacement, err
 }
 
 // blankRefused takes the keys from the puts of a batch that an untrusted caller may not make, so that they hold up no

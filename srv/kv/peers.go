@@ -10,7 +10,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
-	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -45,7 +44,7 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	if err != nil {
 		return nil, err
 	}
-	switch c, id := r.Command, rpc.RequestID(r.Header); {
+	switch c := r.Command; {
 	case c.GetJoin() != nil:
 		return &command.KVResult{}, s.join(ctx, rep, c.GetJoin())
 	case c.GetEndTrash() != nil:
@@ -55,18 +54,15 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 		_, err := s.changeTable(ctx, op, r.Header, c.GetEndTrash().Id, c.GetEndTrash())
 		return &command.KVResult{}, err
 	case c.GetUniqueStep() != nil:
-		return s.propose(ctx, rep, id, c.GetUniqueStep())
+		return s.request(ctx, op, r.Header, c.GetUniqueStep())
 	case c.GetTell().GetSettings() != nil:
-		return s.propose(ctx, rep, id, c.GetTell())
+		return s.request(ctx, op, r.Header, c.GetTell())
 	case c.GetLand().GetIntent().GetRename() != nil:
-		return s.proposeFor(ctx, rep, op, r.Header, c.GetLand())
+		return s.request(ctx, op, r.Header, c.GetLand())
 	case c.GetPrepare() != nil, c.GetFinish() != nil, c.GetResolve() != nil:
 		return s.carryCommit(ctx, r.Header, c)
 	case c.GetMoveStep().GetMove() != nil && c.GetMoveStep().Step >= command.KVMoveStep_ARRIVE && c.GetMoveStep().Step <= command.KVMoveStep_DISCARD:
-		if c.GetMoveStep().First {
-			s.paceBulk(ctx, rep.Group(), c.GetMoveStep().Move.Table)
-		}
-		return s.propose(ctx, rep, id, c.GetMoveStep())
+		return s.request(ctx, op, r.Header, c.GetMoveStep())
 	}
 	return nil, dc.Errorf(dc.Invalid, op, "", "groups do not send each other such commands")
 }
@@ -133,7 +129,7 @@ func (s *Service) renameAcross(ctx context.Context, h *dcpb.Header, intent *comm
 	if err != nil {
 		return err
 	}
-	res, err := s.proposeFor(ctx, rep, op, h, intent)
+	res, err := s.request(ctx, op, h, intent)
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/replace"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -48,51 +47,11 @@ func (t *term) prepare(ctx context.Context, h *dcpb.Header, c *command.KVPrepare
 	if err := checkParts(t.r.Group(), c.Parts); err != nil {
 		return nil, err
 	}
-	release, err := t.awaitParts(ctx, h, c)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
 	id := rpc.RequestID(h)
 	id.Fence = dc.Fence{Lock: string(c.Fence.GetLock()), Token: c.Fence.GetToken()}
-	res, err := t.propose(ctx, t.r, id, c)
+	res, err := t.newProposal(id, c).run(ctx)
 	t.orphans.add(0, t.in(resolveAfter)) // a replica that is rebuilt meanwhile gets no event
 	return res, err
-}
-
-// awaitParts makes a KVPrepare or a KVDecide ready to be proposed: it measures quotas, and waits for the replacements
-// and the locks of its rows.
-func (t *term) awaitParts(ctx context.Context, h *dcpb.Header, op proto.Message) (release func(), err error) {
-	if c, ok := op.(*command.KVPrepare); ok && t.hasPrepared(c) {
-		return func() {}, nil // a retry gets the stored votes, and must not queue behind those who wait for it
-	}
-	named := map[replace.Key]bool{}
-	for _, p := range partsOf(op) {
-		keys := kv.TxnKeys(p.Txn)
-		for _, key := range keys {
-			named[rowKey(p.Txn.Table, key)] = true
-		}
-		t.note(t.r.Group(), p.Txn.Table, keys[0])
-		if p.ElsewhereBytes, err = t.elsewhereBytes(ctx, t.r, p.Txn); err != nil {
-			return nil, err
-		}
-	}
-	done, err := t.awaitWriters(ctx, h, t.replacements.Read, func(k replace.Key) bool { return named[k] })
-	if err != nil {
-		return nil, err
-	}
-	leave, err := t.awaitTurn(ctx, op)
-	if err != nil {
-		done()
-		return nil, err
-	}
-	passed, err := t.passHolds(ctx, op)
-	if err != nil {
-		leave()
-		done()
-		return nil, err
-	}
-	return func() { passed(); leave(); done() }, nil
 }
 
 func (t *term) hasPrepared(c *command.KVPrepare) (has bool) {
@@ -104,14 +63,10 @@ func (t *term) hasPrepared(c *command.KVPrepare) (has bool) {
 	return has
 }
 
-// awaitTurn queues a KVPrepare or a KVDecide. A prepare that has to wait first finishes the transactions that it has
-// brought along, since those ahead of it may be waiting for them.
-func (t *term) awaitTurn(ctx context.Context, op proto.Message) (release func(), err error) {
-	c, prepares := op.(*command.KVPrepare)
-	if !prepares {
-		return t.await(ctx, t.queue.enter(deciding, namedBy(op)))
-	}
-	w := t.queue.enter(preparing, namedBy(op))
+// awaitTurn queues a prepare. One that has to wait first finishes the transactions that it has brought along, since
+// those ahead of it may be waiting for them.
+func (t *term) awaitTurn(ctx context.Context, c *command.KVPrepare, rows rowSet) (release func(), err error) {
+	w := t.queue.enter(preparing, rows)
 	w.ignored = [][]byte{c.Id}
 	for _, o := range c.Finish {
 		w.ignored = append(w.ignored, o.Id)

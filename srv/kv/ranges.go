@@ -191,21 +191,21 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 // Drop ends a table.
 func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
 	c := &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty, Remover: s.removerOf(r.Header, r.Table, r.Remover)}
-	if c.Remover == 0 {
-		return s.changeTable(ctx, "kv.drop", r.Header, r.Table, c)
-	}
-	return s.dropForRemover(ctx, r.Header, c)
+	return s.changeTable(ctx, "kv.drop", r.Header, r.Table, c)
 }
 
 // changeTable is change at a table's home, and returns when all its groups know.
 func (s *Service) changeTable(ctx context.Context, name string, h *dcpb.Header, table uint64, op proto.Message) (*dcpb.KVChangeReply, error) {
-	reply, err := s.change(ctx, name, h, op)
+	res, err := s.request(ctx, name, h, op)
 	if err != nil {
 		return nil, err
+	}
+	if res.More { // a drop has only noted its remover
+		return nil, dc.Errorf(dc.WrongEpoch, name, "", "some of the table's ranges are in other groups")
 	}
 	home, _, err := s.admit(name, h)
 	if err != nil {
 		return nil, err
 	}
-	return reply, s.announce(ctx, home, table)
+	return &dcpb.KVChangeReply{Revision: res.Revision}, s.announce(ctx, home, table)
 }

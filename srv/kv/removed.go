@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/storage/command"
 )
@@ -27,23 +28,6 @@ func (s *Service) removerOf(h *dcpb.Header, table, remover uint64) uint64 {
 	return remover
 }
 
-// dropForRemover is changeTable for a drop that may only note its remover.
-func (s *Service) dropForRemover(ctx context.Context, h *dcpb.Header, c *command.KVDrop) (*dcpb.KVChangeReply, error) {
-	const op = "kv.drop"
-	res, err := s.request(ctx, op, h, c)
-	if err != nil {
-		return nil, err
-	}
-	if res.More {
-		return nil, dc.Errorf(dc.WrongEpoch, op, "", "some of the table's ranges are in other groups")
-	}
-	home, _, err := s.admit(op, h)
-	if err != nil {
-		return nil, err
-	}
-	return &dcpb.KVChangeReply{}, s.announce(ctx, home, c.Table)
-}
-
 // stepRemoved proposes a step if one is due. The step's event schedules the next.
 func (t *term) stepRemoved(ctx context.Context, table uint64) (againMs int64, _ error) {
 	record, err := localRecord(t.r, table)
@@ -59,7 +43,7 @@ func (t *term) stepRemoved(ctx context.Context, table uint64) (againMs int64, _ 
 
 // awaitRestored waits, for as long as ctx allows, until a table in the trash has its rows again.
 func awaitRestored(ctx context.Context, r replica.Replica, table uint64) {
-	ctx, cancel := withTimeToAnswer(ctx)
+	ctx, cancel := gate.WithTimeToAnswer(ctx)
 	defer cancel()
 	for ctx.Err() == nil {
 		if record, err := localRecord(r, table); err != nil || !record.Restoring {

@@ -3,16 +3,15 @@ package kv
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replace"
 	"missingos/srv/rpc"
 	"missingos/srv/shortlease"
 	"missingos/storage/command"
-	"missingos/storage/machine/kv"
 )
 
 // Replace ends a replacement, or records a step of one that has nothing to commit yet.
@@ -25,27 +24,31 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 		s.replacements.End(rowKey(r.Table, r.Key), r.Replacement)
 		return &dcpb.KVChangeReply{}, nil
 	}
-	done, err := s.step(ctx, r.Header, &command.KVPut{Table: r.Table, Key: r.Key}, r.Replacement)
+	id, err := s.allowedStep(ctx, r.Header, &command.KVPut{Table: r.Table, Key: r.Key}, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	s.replacements.Truncates(rowKey(r.Table, r.Key), r.Replacement, rpc.Principal(r.Header).Node)
-	key := shortlease.Key{Table: r.Table, Name: string(r.Key)}
-	s.shortLeases.Await(dc.GroupID(r.Header.GetGroup()), rpc.RequestID(r.Header), key)
-	return &dcpb.KVChangeReply{}, s.revokeRow(ctx, r.Header, r.Table, r.Key)
+	t, err := s.admitTerm(ctx, "kv.put", r.Header)
+	if err != nil {
+		return nil, err
+	}
+	return &dcpb.KVChangeReply{}, t.gate.Announce(ctx, &gate.Command{
+		ID: rpc.RequestID(r.Header), Node: rpc.Principal(r.Header).Node,
+		Writes:  []gate.Write{{Key: rowKey(r.Table, r.Key), Replacement: id}},
+		Revokes: []leaseID{keyLease(r.Table, r.Key)}, Values: []shortlease.Key{leaseKey(r.Table, r.Key)},
+	})
 }
 
-// step is the tracker's Step. Only who may write a row can hold up its readers.
-func (s *Service) step(ctx context.Context, h *dcpb.Header, c *command.KVPut, id uint64) (done func(), err error) {
-	if id != 0 && untrusted(h) {
-		if err := s.checkStep(ctx, h, c); errors.Is(err, dc.WrongEpoch) {
-			return func() {}, nil // see proposeFor
-		} else if err != nil {
-			return nil, err
-		}
+// allowedStep returns the replacement that a put is a step of, or 0. Only who may write a row can hold up its readers.
+func (s *Service) allowedStep(ctx context.Context, h *dcpb.Header, c *command.KVPut, id uint64) (uint64, error) {
+	if id == 0 || !untrusted(h) {
+		return id, nil
 	}
-	return s.replacements.Step(ctx, rowKey(c.Table, c.Key), id)
+	err := s.checkStep(ctx, h, c)
+	if errors.Is(err, dc.WrongEpoch) {
+		return 0, nil // see proposal.check
+	}
+	return id, err
 }
 
 // checkStep waits for a row that a transaction has locked. The put will wait too, and must not succeed unrecorded.
@@ -54,7 +57,9 @@ func (s *Service) checkStep(ctx context.Context, h *dcpb.Header, c *command.KVPu
 	if err := s.checkChange(ctx, "kv.put", h, c); !errors.Is(err, dc.WrongEpoch) || t == nil {
 		return err
 	}
-	release, err := t.await(ctx, t.queue.enter(using, namedBy(c)))
+	ctx, cancel := gate.WithTimeToAnswer(ctx)
+	defer cancel()
+	release, err := t.await(ctx, t.queue.enter(using, rowsOf(c.Table, c.Key)))
 	if err != nil {
 		return err
 	}
@@ -62,24 +67,29 @@ func (s *Service) checkStep(ctx context.Context, h *dcpb.Header, c *command.KVPu
 	return s.checkChange(ctx, "kv.put", h, c)
 }
 
-// awaitWriters calls read, a method of the tracker, once writers have had time to find a new leader.
+// awaitWriters admits a read, and waits for the replacements of some rows.
 func (s *Service) awaitWriters(
-	ctx context.Context, h *dcpb.Header,
-	read func(context.Context, func(replace.Key) bool) (func(), error), keys func(replace.Key) bool,
+	ctx context.Context, h *dcpb.Header, keys func(replace.Key) bool,
+) (done func(), err error) {
+	r, _, err := s.admit("kv.get", h)
+	if err != nil {
+		return nil, err
+	}
+	return s.replacements.AwaitWriters(ctx, r.Group(), keys)
+}
+
+// awaitManyWriters is awaitWriters for a scan.
+func (s *Service) awaitManyWriters(
+	ctx context.Context, h *dcpb.Header, keys func(replace.Key) bool,
 ) (done func(), err error) {
 	r, _, err := s.admit("kv.get", h)
 	if err == nil {
-		err = s.handovers.Leading(r.Group()).Wait(ctx)
+		err = s.replacements.Handovers.Leading(r.Group()).Wait(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return read(ctx, keys)
-}
-
-// unfinished reports whether a row that the leader has just read may be part of a replacement.
-func (s *Service) unfinished(h *dcpb.Header, key replace.Key, mtimeMs int64, since replace.Mark) bool {
-	return s.replacements.Unfinished(key, since) || s.handovers.Leading(dc.GroupID(h.GetGroup())).Unfinished(mtimeMs)
+	return s.replacements.ReadMany(ctx, keys)
 }
 
 func rowKey(table uint64, key []byte) replace.Key {
@@ -98,40 +108,9 @@ func (s *Service) checkCondition(ifRevision uint64) error {
 	return nil
 }
 
-// stepAll records the replacements of a batch. A put that would have to wait loses its key, so that the machine
-// refuses it and its client sends it again alone.
-func (s *Service) stepAll(r *dcpb.KVPutsRequest) (done func()) {
-	puts := r.Puts.Puts
-	for i, p := range puts {
-		if addsToValue(p) && s.replacements.Truncating(rowKey(r.Puts.Table, p.Key), rpc.Principal(r.Header).Node) {
-			puts[i] = &command.KVPut{Owner: p.Owner}
-		}
-	}
-	var steps []func()
-	for i, id := range r.Replacements[:min(len(r.Replacements), len(puts))] {
-		if done, ok := s.replacements.TryStep(rowKey(r.Puts.Table, puts[i].Key), id); ok {
-			steps = append(steps, done)
-		} else {
-			puts[i] = &command.KVPut{Owner: puts[i].Owner}
-		}
-	}
-	return func() {
-		for _, done := range steps {
-			done()
-		}
-	}
-}
-
 // addsToValue tells whether the result of a put depends on the old value.
 func addsToValue(c *command.KVPut) bool {
 	return c.How != command.KVHow_KV_HOW_REPLACE && c.How != command.KVHow_KV_HOW_TOUCH
-}
-
-func readByTxn(c *command.KVTxn) func(replace.Key) bool {
-	keys := kv.TxnKeys(c)
-	return func(k replace.Key) bool {
-		return k.Table == c.Table && slices.ContainsFunc(keys, func(key []byte) bool { return string(key) == k.Name })
-	}
 }
 
 // readByScan goes by the prefix alone: to wait for a row outside the other bounds costs only time.

@@ -8,9 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
+	"missingos/srv/internal/gate"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -65,29 +64,9 @@ func (s rowSet) overlaps(t rowSet) bool {
 	return s.whole && (s.covers(t.table) || t.covers(s.table))
 }
 
-// namedBy returns the rows that a command waits for. A batch of puts waits for none, and one of transactions for those
-// of the first, because the client sends again what was left out.
-func namedBy(op proto.Message) rowSet {
-	switch c := op.(type) {
-	case *command.KVPut, *command.KVRemove, *command.KVMkdir, *command.KVSetAttr, *command.KVLend:
-		table, keys := keysOf(op)
-		return rowsOf(table, keys...)
-	case *command.KVRename:
-		return rowsOf(c.Table, c.From, c.To)
-	case *command.KVLand:
-		return rowsOf(c.Intent.Rename.Table, c.Intent.Rename.To)
-	case *command.KVTxn:
-		return rowsOf(c.Table, kv.TxnKeys(c)...)
-	case *command.KVTxns:
-		return rowsOf(c.Table, kv.TxnKeys(c.Txns[0])...)
-	case *command.KVLoad:
-		keys, _ := kv.LoadKeys(c) // the machine refuses a bad load
-		return rowsOf(c.Table, keys...)
-	case *command.KVDrop:
-		return rowSet{whole: c.OnlyIfEmpty, table: c.Table}
-	}
+func rowsOfParts(parts []*command.KVPart) rowSet {
 	rows := rowsOf(0)
-	for _, p := range partsOf(op) {
+	for _, p := range parts {
 		rows = rows.with(p.Txn.Table, kv.TxnKeys(p.Txn))
 	}
 	return rows
@@ -101,6 +80,7 @@ const (
 	preparing
 	deciding
 	holding
+	expiring // like using, but it waits only briefly
 )
 
 func (p purpose) excludes(q purpose) bool { return p == preparing || p == holding && q == deciding }
@@ -162,27 +142,39 @@ func (q *rowQueue) locksChanged(prepared int) {
 	q.changed = make(chan struct{})
 }
 
+func (q *rowQueue) idle() bool { return q.prepares.Load() == 0 && q.locks.Load() == 0 }
+
 func (q *rowQueue) nextChange() <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.changed
 }
 
-// awaitRows returns when no transaction has locked the rows. Later prepares of them wait until release is called. In a
-// group without such transactions it costs nothing and holds nothing.
+// awaitRows is awaitLocks for a read.
 func (s *Service) awaitRows(ctx context.Context, g dc.GroupID, rows func() rowSet) (release func(), err error) {
 	t := s.leaders.Of(g)
-	if t == nil || t.queue.prepares.Load() == 0 && t.queue.locks.Load() == 0 {
+	if t == nil || t.queue.idle() {
+		return func() {}, nil
+	}
+	ctx, cancel := gate.WithTimeToAnswer(ctx)
+	defer cancel()
+	return t.awaitLocks(ctx, rows)
+}
+
+// awaitLocks returns when no transaction has locked the rows. Later prepares of them wait until release is called. In a
+// group without such transactions it costs nothing and holds nothing.
+func (t *term) awaitLocks(ctx context.Context, rows func() rowSet) (release func(), err error) {
+	if t.queue.idle() {
 		return func() {}, nil
 	}
 	return t.await(ctx, t.queue.enter(using, rows()))
 }
 
 // awaitExpiry gives rows a chance to expire that one transaction after another locks.
-func (t *term) awaitExpiry(ctx context.Context) (release func()) {
+func (t *term) awaitExpiry(ctx context.Context, rows func() rowSet) (release func()) {
 	ctx, cancel := context.WithTimeout(ctx, expiryWait)
 	defer cancel()
-	release, err := t.awaitRows(ctx, t.r.Group(), func() rowSet { return wholeTable(0) })
+	release, err := t.awaitLocks(ctx, rows)
 	if err != nil {
 		return func() {}
 	}
@@ -191,8 +183,6 @@ func (t *term) awaitExpiry(ctx context.Context) (release func()) {
 
 // await waits for those ahead of w, and then for the locks. After an error w has left the queue.
 func (t *term) await(ctx context.Context, w *waiter) (release func(), err error) {
-	ctx, cancel := withTimeToAnswer(ctx)
-	defer cancel()
 	for err = t.awaitAhead(ctx, w); err == nil; {
 		changed := t.queue.nextChange()
 		var blocker *command.KVIntent
@@ -217,7 +207,7 @@ func (t *term) awaitClosed(ctx context.Context, w *waiter, c <-chan struct{}) er
 	select {
 	case <-c:
 		return nil
-	case <-t.leases.ended:
+	case <-t.ended:
 		return t.deposed()
 	case <-ctx.Done():
 	}
@@ -260,13 +250,4 @@ func (t *term) blocker(w *waiter) (found *command.KVIntent, err error) {
 		return nil
 	})
 	return found, err
-}
-
-// withTimeToAnswer ends a little before ctx, so that the caller hears what the request was waiting for.
-func withTimeToAnswer(ctx context.Context) (context.Context, context.CancelFunc) {
-	left := dc.OpTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		left = time.Until(deadline)
-	}
-	return context.WithTimeout(ctx, left-left/8)
 }

@@ -22,9 +22,10 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 	if err != nil {
 		return nil, err
 	}
+	g := dc.GroupID(r.Header.GetGroup())
 	reply, key, since := &dcpb.KVGetReply{}, rowKey(r.Table, r.Key), s.replacements.Now()
 	if r.Wait {
-		done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, func(k replace.Key) bool { return k == key })
+		done, err := s.awaitWriters(ctx, r.Header, func(k replace.Key) bool { return k == key })
 		if err != nil {
 			return nil, err
 		}
@@ -50,7 +51,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		if row == nil || denied != nil {
 			return cmp.Or(denied, err)
 		}
-		reply.Unfinished = !r.Wait && r.At == 0 && s.unfinished(r.Header, key, row.MtimeMs, since)
+		reply.Unfinished = !r.Wait && r.At == 0 && s.replacements.MayBePartial(g, key, row.MtimeMs, since)
 		if describe(reply, then, r.Table, r.Key, row); r.Value {
 			reply.Value = row.Value
 		}
@@ -100,8 +101,8 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	if err != nil {
 		return nil, err
 	}
-	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
-	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
+	reply, g, since := &dcpb.KVGetsReply{}, dc.GroupID(r.Header.GetGroup()), s.replacements.Now()
+	s.note(g, r.Table, r.Keys...)
 	return reply, s.viewGets(ctx, r, func(rd kv.Rows, t *kv.Table) error {
 		reply.Commits = t.Record.Commits
 		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
@@ -116,8 +117,8 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			}
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
-				one.Unfinished = !r.Settled && s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
 				if !r.Settled {
+					one.Unfinished = s.replacements.MayBePartial(g, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
 					s.grantShort(one, r, viewer, r.Keys[i], row, asked)
 				}
 			}
@@ -210,20 +211,14 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 		return nil, err
 	}
 	s.limitToFormat(c)
-	if addsToValue(c) {
-		if err := s.replacements.AwaitTruncation(ctx, rowKey(c.Table, c.Key), rpc.Principal(r.Header).Node); err != nil {
-			return nil, err
-		}
-	}
-	done, err := leaveRefusal(s.step(ctx, r.Header, c, r.Replacement))
+	replacement, err := leaveRefusal(s.allowedStep(ctx, r.Header, c, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
-	defer done()
 	if c.Caller, err = s.changerOf(ctx, r.Header, r.Table, r.TablePerm); err != nil {
 		return nil, err
 	}
-	return s.change(ctx, "kv.put", r.Header, c)
+	return s.change(ctx, "kv.put", r.Header, c, replacement)
 }
 
 // limitToFormat clears what a replica of 0.12 would ignore. A client may see the gate open a moment before this node.
@@ -264,8 +259,7 @@ func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVR
 	if err := s.blankRefused(ctx, r); err != nil {
 		return nil, err
 	}
-	defer s.stepAll(r)()
-	return s.request(ctx, op, r.Header, r.Puts)
+	return s.request(ctx, op, r.Header, r.Puts, r.Replacements...)
 }
 
 // Remove removes a row or an empty directory.
@@ -329,7 +323,6 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 
 // Load puts many rows in one command.
 func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChangeReply, error) {
-	s.paceBulk(ctx, dc.GroupID(r.Header.GetGroup()), r.Table)
 	if err := s.cfg.Packs(); err != nil && len(r.Pairs) > 0 { // the client has it from a node whose map is newer, and tries again
 		return nil, dc.Errorf(dc.Unavailable, "kv.load", "", "%v", err)
 	}
@@ -370,11 +363,6 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnRep
 	if err != nil {
 		return nil, err
 	}
-	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxn(c))
-	if err != nil {
-		return nil, err
-	}
-	defer done()
 	res, err := s.txn(ctx, r.Header, callerOf(r.Header, perm), c)
 	if err != nil {
 		return nil, err

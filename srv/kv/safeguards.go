@@ -3,9 +3,6 @@ package kv
 import (
 	"cmp"
 	"context"
-	"slices"
-
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/rowname"
@@ -13,9 +10,7 @@ import (
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/srv/sharedquota"
-	"missingos/storage"
 	"missingos/storage/command"
-	"missingos/storage/machine/kv"
 )
 
 // A Safekeeper is [Peers] with what quotas and the trash need. client.KV is one.
@@ -40,77 +35,24 @@ func (s *Service) setSafeguards(
 	return s.changeTable(ctx, "kv.ctl", h, table, &command.KVSetTable{Table: table, Safeguards: c.By(admin)})
 }
 
-func localRecord(r replica.Replica, table uint64) (record *command.KVTable, err error) {
-	err = r.Local(func(rd storage.Reader) error {
-		record = kv.TableRecord(rd, table)
-		return nil
-	})
-	return record, err
-}
-
-// elsewhereBytes returns what other groups have of the table that op may add to. It is 0 without a quota.
-func (s *Service) elsewhereBytes(ctx context.Context, r replica.Replica, op proto.Message) (uint64, error) {
-	if lend, ok := op.(*command.KVLend); ok {
-		op = lend.Rename
-	}
-	peers, ok := s.cfg.Peers.(Safekeeper)
-	growth := mostGrowth(op)
-	if !ok || growth <= 0 {
+// elsewhereBytes returns what other groups have of a table that a command may add to. It is 0 without a quota.
+func (t *term) elsewhereBytes(ctx context.Context, record *command.KVTable, use tableUse) (uint64, error) {
+	peers, ok := t.cfg.Peers.(Safekeeper)
+	quota := record.GetSafeguards().GetQuotaBytes()
+	if !ok || use.growthBytes <= 0 || quota == 0 {
 		return 0, nil
 	}
-	table := op.(tableRequest).GetTable()
-	record, err := localRecord(r, table)
-	quota := record.GetSafeguards().GetQuotaBytes()
-	if err != nil || quota == 0 || record.Edition == 0 {
-		return 0, err
+	w := sharedquota.Write{
+		ID: use.table, QuotaBytes: quota, OwnBytes: record.Bytes, GrowthBytes: uint64(use.growthBytes),
 	}
-	t, err := s.termOf(r.Group())
-	if err != nil {
-		return 0, err
-	}
-	w := sharedquota.Write{ID: table, QuotaBytes: quota, OwnBytes: record.Bytes, GrowthBytes: uint64(growth)}
 	return t.quotas.Elsewhere(ctx, w, func() (sum uint64, err error) {
-		sizes, err := peers.BytesByGroup(ctx, cmp.Or(dc.GroupID(record.Home), r.Group()), table)
-		delete(sizes, r.Group())
+		sizes, err := peers.BytesByGroup(ctx, cmp.Or(dc.GroupID(record.Home), t.r.Group()), use.table)
+		delete(sizes, t.r.Group())
 		for _, size := range sizes {
 			sum += size
 		}
 		return sum, err
 	})
-}
-
-// mostGrowth is the most that a command can add to its table, apart from an undo.
-func mostGrowth(op proto.Message) (bytes int) {
-	const numberBytes = len("-9223372036854775808")
-	switch c := op.(type) {
-	case *command.KVPut:
-		exists := c.MustExist || c.IfCreated != 0
-		if c.Undo || exists && len(c.Data) == 0 && c.Offset == 0 { // these must work without the other groups
-			return 0
-		}
-		return len(c.Key) + len(c.Data) + int(c.Offset)
-	case *command.KVMkdir:
-		return len(c.Key)
-	case *command.KVLoad:
-		return c.SizeVT()
-	case *command.KVRename:
-		return (len(c.To) - len(c.From)) * dc.MaxKVMove
-	case *command.KVPuts:
-		for _, p := range c.Puts {
-			bytes += mostGrowth(p)
-		}
-	case *command.KVTxns:
-		for _, x := range c.Txns {
-			bytes += mostGrowth(x)
-		}
-	case *command.KVTxn:
-		for _, a := range slices.Concat(c.Then, c.Otherwise) {
-			if !a.GetGet() && !a.GetDelete() {
-				bytes += a.SizeVT() + numberBytes
-			}
-		}
-	}
-	return bytes
 }
 
 // announce brings a table's members up to date with its home, and meta too if the table is in the trash.

@@ -5,14 +5,16 @@ import (
 	"log/slog"
 	"runtime"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
-	"missingos/srv/replace"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/srv/shortlease"
@@ -64,9 +66,7 @@ type Service struct {
 	dcpb.UnimplementedKVServer
 	cfg Config
 
-	replacements replace.Tracker
-	handovers    replace.Handovers
-	shortLeases  shortlease.Table
+	replacements gate.Replacements
 	evaluating   chan struct{} // one token for each search that holds its matches in memory
 
 	leaders replica.Leaders[term]
@@ -123,9 +123,31 @@ func (s *Service) admit(op string, h *dcpb.Header) (replica.Replica, dc.Principa
 	return r, p, err
 }
 
-// change admits a request, replicates op, and answers with what became of the row.
-func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op proto.Message) (*dcpb.KVChangeReply, error) {
-	res, err := s.request(ctx, name, h, op)
+// admitTerm is admit for a request that needs the leader's state. A replica leads for a moment before that is set up.
+func (s *Service) admitTerm(ctx context.Context, op string, h *dcpb.Header) (*term, error) {
+	for {
+		r, _, err := s.admit(op, h)
+		if err != nil {
+			return nil, err
+		}
+		if t, err := s.termOf(r.Group()); err == nil || !retry.Sleep(ctx, time.Millisecond) {
+			return t, err
+		}
+	}
+}
+
+func (s *Service) termOf(g dc.GroupID) (*term, error) {
+	if t := s.leaders.Of(g); t != nil {
+		return t, nil
+	}
+	return nil, dc.Errorf(dc.NotLeader, "kv", "", "this node does not lead group %s yet", g)
+}
+
+// change is request, and answers with what became of the row.
+func (s *Service) change(
+	ctx context.Context, name string, h *dcpb.Header, op proto.Message, replacements ...uint64,
+) (*dcpb.KVChangeReply, error) {
+	res, err := s.request(ctx, name, h, op, replacements...)
 	if err != nil {
 		return nil, err
 	}
@@ -134,130 +156,6 @@ func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op pr
 		reply.Row = rowInfo(nil, res.Row)
 	}
 	return reply, nil
-}
-
-// request admits a request and replicates op under its id.
-func (s *Service) request(ctx context.Context, name string, h *dcpb.Header, op proto.Message) (*command.KVResult, error) {
-	r, _, err := s.admit(name, h)
-	if err != nil {
-		return nil, err
-	}
-	table, keys := keysOf(op)
-	if len(keys) > 0 {
-		s.note(r.Group(), table, keys...)
-	}
-	return s.proposeFor(ctx, r, name, h, op)
-}
-
-// keysOf gives a key for each operation that a command counts as in the load of its table.
-func keysOf(op proto.Message) (table uint64, keys [][]byte) {
-	switch op := op.(type) {
-	case *command.KVPuts:
-		for _, p := range op.Puts {
-			keys = append(keys, p.Key)
-		}
-		return op.Table, keys
-	case *command.KVTxn:
-		keys = kv.TxnKeys(op)
-		return op.Table, keys[:min(len(keys), 1)]
-	case *command.KVLoad:
-		if len(op.Rows) > 0 {
-			return op.Table, [][]byte{op.Rows[0].Key}
-		}
-		if first, _, ok := command.TakePair(op.Pairs); ok {
-			return op.Table, [][]byte{first.Key}
-		}
-	case *command.KVRename:
-		return op.Table, [][]byte{op.To}
-	case *command.KVLend:
-		return op.Rename.Table, [][]byte{op.Rename.From}
-	case interface {
-		GetTable() uint64
-		GetKey() []byte
-	}:
-		return op.GetTable(), [][]byte{op.GetKey()}
-	}
-	return 0, nil
-}
-
-// frees tells whether a command makes room, or ends what others wait for, so that it is accepted when the disk has reached its reserve.
-func frees(op proto.Message) bool {
-	switch op := op.(type) {
-	case *command.KVRemove:
-		return op.Remover == 0
-	case *command.KVRemovedStep:
-		return true
-	case *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance,
-		*command.KVJoin, *command.KVTell, *command.KVTold,
-		*command.KVLand, *command.KVSettle, *command.KVHolders, *command.EndTrash:
-		return true
-	case *command.KVFinish, *command.KVResolve:
-		return true
-	case *command.KVUniqueStep:
-		return true
-	case *command.KVSetTable:
-		return op.Safeguards != nil
-	case *command.KVMoveStep:
-		return len(op.Records) == 0
-	}
-	return false
-}
-
-// version gives that of a command: the latest that all nodes know and that means something for it. What only 2 or 3 has is asked for only by who has seen that all do.
-func (s *Service) version(op proto.Message) uint32 {
-	switch op := op.(type) {
-	case *command.KVPuts, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold, *command.KVMoveStep, *command.KVPurge, *command.KVLend, *command.KVLand, *command.KVSettle:
-		return 2
-	case *command.KVLoad:
-		if len(op.Pairs) > 0 {
-			return 3
-		}
-	}
-	if s.cfg.Spread() != nil {
-		return 1
-	}
-	return 2
-}
-
-func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestID, op proto.Message) (*command.KVResult, error) {
-	if frees(op) {
-		ctx = replica.Freeing(ctx)
-	}
-	c := kv.Command(s.version(op), op)
-	c.Origins = s.cfg.Format012.Check() == nil
-	c.AnyRanges, c.Format013 = c.Origins, s.cfg.Format013.Check() == nil
-	var err error
-	if c.ElsewhereBytes, err = s.elsewhereBytes(ctx, r, op); err != nil {
-		return nil, err
-	}
-	var out []byte
-	changed := changedBy(op)
-	err = s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
-		dirDone, err := s.awaitDirLeases(ctx, r.Group(), op)
-		if err != nil {
-			return err
-		}
-		defer func() { dirDone(err) }()
-		done := s.shortLeases.Change(r.Group(), id, changed.keys)
-		out, err = s.proposeChecked(ctx, r, id, op, c)
-		done(err)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	res := &command.KVResult{}
-	if err := command.Unmarshal(out, res); err != nil {
-		return nil, dc.Errorf(dc.Internal, "kv", "", "decode result of %T: %w", op, err)
-	}
-	return res, nil
-}
-
-// proposeOwn replicates a command that no client has asked for.
-func (s *Service) proposeOwn(ctx context.Context, r replica.Replica, op proto.Message) (*command.KVResult, error) {
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	return s.propose(ctx, r, r.NewID(), op)
 }
 
 // view admits a request and runs fn on a linearizable view of a table that was not dropped.

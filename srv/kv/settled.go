@@ -66,7 +66,7 @@ func (s *Service) tryView(
 ) (open []*command.KVIntent, err error) {
 	viewTaken := func() {}
 	if r.replaced != nil {
-		if viewTaken, err = s.awaitWriters(ctx, r.header, s.replacements.ReadMany, r.replaced); err != nil {
+		if viewTaken, err = s.awaitManyWriters(ctx, r.header, r.replaced); err != nil {
 			return nil, err
 		}
 		defer viewTaken()
@@ -144,7 +144,7 @@ func (t *term) awaitIntents(ctx context.Context, table uint64, intents []*comman
 		}
 		select {
 		case <-changed:
-		case <-t.leases.ended:
+		case <-t.ended:
 			return t.deposed()
 		case <-ctx.Done():
 			return stillLocked(ctx, intents[0])

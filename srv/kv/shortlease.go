@@ -28,11 +28,11 @@ func (s *Service) viewFor(ctx context.Context, op string, r getRequest, fn func(
 	if !s.mayLease(r) {
 		return s.view(ctx, op, r.GetHeader(), r.GetTable(), fn)
 	}
-	leader, _, err := s.admit(op, r.GetHeader())
+	t, err := s.admitTerm(ctx, op, r.GetHeader())
 	if err != nil {
 		return err
 	}
-	return s.shortLeases.View(ctx, leader, withTable(op, r.GetTable(), fn))
+	return t.shortLeases.View(ctx, t.r, withTable(op, r.GetTable(), fn))
 }
 
 // grantShort adds a short lease to the reply about a row if it can, and with it the value if that is small.
@@ -42,8 +42,9 @@ func (s *Service) grantShort(
 	if !s.mayLease(r) || row.Dir || reply.Unfinished || viewer.CheckNow(key, row, dc.MayRead) != nil {
 		return
 	}
+	t := s.leaders.Of(dc.GroupID(r.GetHeader().GetGroup()))
 	leased := shortlease.Key{Table: r.GetTable(), Name: string(key), Expires: row.ExpiresMs != 0}
-	reply.ShortLease = s.shortLeases.Grant(dc.GroupID(r.GetHeader().GetGroup()), r.GetShortLease(), leased, asked)
+	reply.ShortLease = t != nil && t.shortLeases.Grant(t.r.Group(), r.GetShortLease(), leased, asked)
 	if reply.ShortLease && len(row.Value) <= dc.SmallValueBytes {
 		reply.Value = row.Value
 	}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/sharedquota"
 	"missingos/srv/shortlease"
@@ -29,8 +29,12 @@ const (
 // A term is this node's time as leader of one group. It reads nothing while there is nothing to do.
 type term struct {
 	*Service
-	r    replica.Replica
-	dirs *shortlease.Dirs // of the tables whose home this is
+	r     replica.Replica
+	ended <-chan struct{}
+	gate  *gate.Gate
+
+	dirs        *shortlease.Dirs // of the tables whose home this is
+	shortLeases shortlease.Table
 
 	queue, holds     *rowQueue
 	outbox           *outbox
@@ -45,7 +49,7 @@ type term struct {
 	indexing                     *chore // builds and removes indexes
 	texts                        *chore // updates text indexes
 	quotas                       sharedquota.Meter
-	verifies, voids              *chore // of unique indexes
+	verifies                     *chore // of unique indexes
 	reserved                     reservations
 	mover                        mover
 	traffic                      traffic
@@ -131,7 +135,11 @@ func (t *term) in(d time.Duration) int64 { return t.r.Clock() + d.Milliseconds()
 
 // lead does the chores of a group while this node leads it.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
-	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
+	t := &term{
+		Service: s, r: r, ended: ctx.Done(), stuck: map[stuckRange]uint64{},
+		mover:   mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}},
+		traffic: traffic{tables: map[uint64]*tableTraffic{}},
+	}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
 	t.queue, t.holds, t.outbox = newRowQueue(), newRowQueue(), newOutbox()
@@ -145,17 +153,25 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.indexing = newChore("build and remove indexes", t.stepIndexes)
 	t.texts = newChore("update text indexes", t.indexText)
 	t.verifies = newChore("verify a unique index", t.verifyUnique)
-	t.voids = newChore("end reservations of unique values", t.voidAbandoned)
 	t.beginLeases(ctx)
+	cfg := gate.Config{
+		Replica: r, Ended: t.ended, Replacements: &s.replacements, Dirs: t.dirs, Values: &t.shortLeases,
+		Barrier: t.barrier,
+	}
+	if s.cfg.Leases {
+		cfg.Revocable = t.leases.Table
+	}
+	t.gate = gate.New(cfg)
 	defer s.leaders.Begin(r.Group(), t)()
 	for _, c := range []*chore{census, t.orphans, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
 	chores := []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes, t.reports}
-	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.voids, t.indexing, t.texts, t.removals) {
+	for _, c := range append(chores, t.orphans, t.forgets, t.verifies, t.indexing, t.texts, t.removals) {
 		all.Go(func() { t.run(ctx, c) })
 	}
+	all.Go(func() { t.gate.Run(ctx) })
 	all.Go(func() { t.runOutbox(ctx) })
 	t.runMoves(ctx)
 	all.Wait()
@@ -165,7 +181,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	t := s.leaders.Of(g)
 	if t == nil {
-		s.handovers.Followed(g)
+		s.replacements.Handovers.Followed(g)
 	}
 	if len(events) == 0 {
 		return
@@ -248,11 +264,6 @@ func (t *term) census(context.Context, uint64) (int64, error) {
 	})
 }
 
-// do proposes a command of the leader's own.
-func (t *term) do(ctx context.Context, op proto.Message) (*command.KVResult, error) {
-	return t.proposeOwn(ctx, t.r, op)
-}
-
 // local runs fn on a table as this replica has it; not at all if that was dropped.
 func (t *term) local(table uint64, fn func(kv.Rows, *kv.Table)) error {
 	return t.r.Local(func(rd storage.Reader) error {
@@ -270,7 +281,6 @@ func (t *term) expire(ctx context.Context, _ uint64) (next int64, err error) {
 		return nil
 	})
 	if err == nil && next != 0 && next <= t.r.Clock() {
-		defer t.awaitExpiry(ctx)()
 		_, err = t.do(ctx, &command.KVExpire{})
 	}
 	return next, err
@@ -301,7 +311,7 @@ func (t *term) sweep(ctx context.Context, table uint64) (int64, error) {
 
 // purge removes some records of a range that has left.
 func (t *term) purge(ctx context.Context, table uint64) (int64, error) {
-	t.paceBulk(ctx, t.r.Group(), table)
+	t.paceBulk(ctx, table)
 	c, left := &command.KVPurge{Table: table}, false
 	if err := t.local(table, func(_ kv.Rows, open *kv.Table) { c.Start, left = open.Left() }); err != nil || !left {
 		return 0, err

@@ -32,22 +32,17 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 		return nil, err
 	}
 	c := &command.KVTxns{Table: r.Table, Txns: r.Txns, Owner: bulkOwner(r.Header), Caller: callerOf(r.Header, perm)}
-	if len(r.Txns) > 1 && !r.ReadOnly {
-		s.paceBulk(ctx, rep.Group(), r.Table)
+	if !r.ReadOnly {
+		return s.request(ctx, op, r.Header, c)
 	}
-	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxns(c))
+	f := footprintOf(c)
+	s.note(rep.Group(), c.Table, f.uses[0].counted...)
+	done, err := s.awaitWriters(ctx, r.Header, func(key replace.Key) bool { return f.reads[key] })
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	// A batch counts as one operation, as a load does. Spreading the table would only cut the batches short.
-	if keys := kv.TxnKeys(c.Txns[0]); len(keys) > 0 {
-		s.note(rep.Group(), c.Table, keys[0])
-	}
-	if !r.ReadOnly {
-		return s.request(ctx, op, r.Header, c)
-	}
-	release, err := s.awaitRows(ctx, rep.Group(), func() rowSet { return namedBy(c) })
+	release, err := s.awaitRows(ctx, rep.Group(), f.rows)
 	if err != nil {
 		return nil, err
 	}
@@ -57,16 +52,6 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 		return err
 	})
 	return res, err
-}
-
-func readByTxns(c *command.KVTxns) func(replace.Key) bool {
-	names := make(map[string]bool, len(c.Txns))
-	for _, x := range c.Txns {
-		for _, key := range kv.TxnKeys(x) {
-			names[string(key)] = true
-		}
-	}
-	return func(k replace.Key) bool { return k.Table == c.Table && names[k.Name] }
 }
 
 func txnCommand(r *dcpb.KVTxnRequest) *command.KVTxn {

@@ -9,12 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -42,9 +39,8 @@ const (
 
 // reservations are the values that a leader's commands may be about to write.
 type reservations struct {
-	mu        sync.Mutex
-	count     map[string]int
-	abandoned map[uint64][]kv.UniqueCheck // by table: those of proposals with an unknown outcome
+	mu    sync.Mutex
+	count map[string]int
 }
 
 func (r *reservations) add(checks []kv.UniqueCheck, n int) {
@@ -73,24 +69,6 @@ func (r *reservations) holders(g dc.GroupID, values [][]byte) (all []*command.KV
 	return all
 }
 
-func (r *reservations) abandon(checks []kv.UniqueCheck) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.abandoned == nil {
-		r.abandoned = map[uint64][]kv.UniqueCheck{}
-	}
-	for _, c := range checks {
-		r.abandoned[c.Table] = append(r.abandoned[c.Table], c)
-	}
-}
-
-func (r *reservations) takeAbandoned(table uint64) []kv.UniqueCheck {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	defer delete(r.abandoned, table)
-	return r.abandoned[table]
-}
-
 // Probe tells another group's leader who has some values of unique indexes here, or is about to.
 func (s *Service) Probe(ctx context.Context, r *dcpb.KVProbeRequest) (*dcpb.KVProbeReply, error) {
 	const op = "kv.probe"
@@ -115,25 +93,11 @@ func (s *Service) Probe(ctx context.Context, r *dcpb.KVProbeRequest) (*dcpb.KVPr
 		return err
 	}))
 	select {
-	case <-t.leases.ended:
+	case <-t.ended:
 		return nil, dc.Errorf(dc.NotLeader, op, "", "group %s has changed its leader", rep.Group())
 	default:
 		return reply, err
 	}
-}
-
-// writtenTables returns the tables in which a command may give values to rows.
-func writtenTables(op proto.Message) (tables []uint64) {
-	switch c := op.(type) {
-	case *command.KVPut, *command.KVPuts, *command.KVTxn, *command.KVTxns, *command.KVLoad, *command.KVRename:
-		return []uint64{op.(tableRequest).GetTable()}
-	case *command.KVLand:
-		return []uint64{c.Intent.Rename.Table}
-	}
-	for _, p := range partsOf(op) {
-		tables = append(tables, p.Txn.Table)
-	}
-	return tables
 }
 
 // A remote is the part of a table that other groups serve.
@@ -143,24 +107,18 @@ type remote struct {
 }
 
 // neededChecks returns what a command needs verdicts about, and for each table whom to ask.
-func neededChecks(
-	r replica.Replica, tables []uint64, body []byte,
+func (t *term) neededChecks(
+	tables []uint64, body []byte,
 ) (checks []kv.UniqueCheck, remotes map[uint64]remote, err error) {
 	if len(tables) == 0 {
 		return nil, nil, nil
 	}
-	now := r.Clock()
-	err = r.Local(func(rd storage.Reader) error {
-		if !slices.ContainsFunc(tables, func(id uint64) bool {
-			record := kv.TableRecord(rd, id)
-			return record.Edition > 0 && kv.HasUnique(record)
-		}) {
-			return nil
-		}
+	now := t.r.Clock()
+	err = t.r.Local(func(rd storage.Reader) error {
 		checks, remotes = kv.UniqueChecks(rd, now, body), map[uint64]remote{}
 		for _, id := range tables {
 			if open, err := kv.Open(rd, "", id); err == nil && len(checks) > 0 {
-				remotes[id] = remoteOf(r.Group(), open)
+				remotes[id] = remoteOf(t.r.Group(), open)
 			}
 		}
 		return nil
@@ -178,50 +136,11 @@ func remoteOf(self dc.GroupID, t *kv.Table) remote {
 	return r
 }
 
-// proposeChecked proposes c, whose operation is op, with the verdicts that its unique indexes need. It does so even
-// without them, because only the log knows whether an earlier attempt was applied.
-func (s *Service) proposeChecked(
-	ctx context.Context, r replica.Replica, id dc.RequestID, op proto.Message, c *command.KVCommand,
-) ([]byte, error) {
-	body := command.Append(nil, c)
-	checks, remotes, err := neededChecks(r, writtenTables(op), body)
-	if err != nil {
-		return nil, err
-	}
-	if len(checks) == 0 {
-		return r.Propose(ctx, id, body)
-	}
-	t, err := s.termOf(r.Group())
-	if err != nil {
-		return nil, err
-	}
-	t.reserved.add(checks, +1)
-	if c.Verdicts, err = t.verdicts(ctx, checks, remotes); err != nil {
-		c.Unchecked = []byte(err.Error())
-	}
-	if replica.UntilOf(ctx) != nil && replica.UntilOf(ctx) != t.leases.ended {
-		t.reserved.add(checks, -1)
-		return nil, dc.Errorf(dc.NotLeader, "kv", "", "group %s has changed its leader", r.Group())
-	}
-	out, err := r.Propose(replica.Until(ctx, t.leases.ended), id, command.Append(nil, c))
-	if kind := dc.KindOf(err); err != nil && (kind == dc.Unavailable || kind == dc.Interrupted) {
-		t.reserved.abandon(checks)
-		for table := range remotes {
-			t.voids.add(table, 0)
-		}
-	} else {
-		t.reserved.add(checks, -1)
-	}
-	return out, err
-}
-
 // verdicts judges checks whose values are reserved. The error says why some have no verdict. Of two leaders that have
 // reserved the same value, that of the higher group gives way.
 func (t *term) verdicts(
 	ctx context.Context, checks []kv.UniqueCheck, remotes map[uint64]remote,
 ) (all []*command.KVVerdict, _ error) {
-	ctx, cancel := withTimeToAnswer(ctx)
-	defer cancel()
 	backoff := retry.Backoff{First: 2 * time.Millisecond, Max: dc.OpTimeout, Jitter: rand.N[time.Duration]}
 	for round := 1; ; round++ {
 		holders, err := t.probe(ctx, checks, remotes)
@@ -293,18 +212,4 @@ func (s *Service) prober() (Prober, error) {
 		return peers, nil
 	}
 	return nil, dc.Errorf(dc.Unsupported, "kv.index", "", "unique indexes need Config.Peers to be a Prober")
-}
-
-// voidAbandoned ends the reservations of proposals with an unknown outcome, once those can no longer take effect.
-func (t *term) voidAbandoned(ctx context.Context, table uint64) (int64, error) {
-	checks := t.reserved.takeAbandoned(table)
-	if len(checks) == 0 {
-		return 0, nil
-	}
-	if _, err := t.do(ctx, &command.KVUniqueStep{Table: table}); err != nil && dc.KindOf(err) != dc.NotFound {
-		t.reserved.abandon(checks)
-		return 0, err
-	}
-	t.reserved.add(checks, -1)
-	return 0, nil
 }

@@ -5,7 +5,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/rpc"
 	"missingos/storage/command"
 )
 
@@ -33,8 +32,7 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 	if err := s.authorizeBatch(t, r); err != nil {
 		return nil, err
 	}
-	defer s.stepAll(r)()
-	return t.do(ctx, rpc.RequestID(r.Header), r.Batch)
+	return t.write(ctx, r.Header, r.Batch, r.Replacements)
 }
 
 // ownAll refuses changes in the name of another than p.

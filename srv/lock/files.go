@@ -147,15 +147,14 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 
 // Create makes a file or directory.
 func (s *Service) Create(ctx context.Context, r *dcpb.LockCreateRequest) (*dcpb.LockChangeReply, error) {
-	done, err := leaveRefusal(s.step(ctx, r.Header, r.Path, r.Replacement))
+	replacement, err := leaveRefusal(r.Replacement, s.checkStep(r.Header, r.Path, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
-	defer done()
 	p := rpc.Principal(r.Header)
 	return s.change(ctx, "lock.create", r.Header, &command.LockCreate{
 		Path: r.Path, Dir: r.Dir, Exclusive: r.Exclusive, Mode: r.Mode, Uid: p.UID, Gid: p.GID, Session: r.Session, Owner: r.Owner,
-	})
+	}, replacement)
 }
 
 // Put replaces or extends a value.
@@ -164,22 +163,15 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 		return nil, dc.Errorf(dc.TooLarge, "lock.put", r.Path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
 			len(r.Value), dc.MaxLockBytes/dc.KiB)
 	}
-	if r.Append {
-		err := s.replacements.AwaitTruncation(ctx, replace.Key{Name: r.Path}, rpc.Principal(r.Header).Node)
-		if err != nil {
-			return nil, err
-		}
-	}
-	done, err := leaveRefusal(s.step(ctx, r.Header, r.Path, r.Replacement))
+	replacement, err := leaveRefusal(r.Replacement, s.checkStep(r.Header, r.Path, r.Replacement))
 	if err != nil {
 		return nil, err
 	}
-	defer done()
 	p := rpc.Principal(r.Header)
 	return s.change(ctx, "lock.put", r.Header, &command.LockPut{
 		Path: r.Path, Value: r.Value, Append: r.Append, MustExist: r.MustExist, IfVersion: r.IfVersion, IfCreated: r.IfCreated,
 		Guard: lockGuard(r.Guard), Mode: r.Mode, Uid: p.UID, Gid: p.GID,
-	})
+	}, replacement)
 }
 
 func lockGuard(g *dcpb.LockGuard) *command.LockGuard {
@@ -220,11 +212,6 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 		return nil, err
 	}
 	c := s.txnCommand(p, r)
-	done, err := s.awaitWriters(ctx, r.Header, readByTxn(c))
-	if err != nil {
-		return nil, err
-	}
-	defer done()
 	res, err := s.txn(ctx, t, rpc.RequestID(r.Header), p, c)
 	if err != nil {
 		return nil, err

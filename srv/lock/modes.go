@@ -98,13 +98,13 @@ func (s *Service) authorizeBatch(t *term, r *dcpb.LockBatchRequest) error {
 	})
 }
 
-// leaveRefusal takes the results of step. A change that may not hold up readers goes on without, and is refused by its
-// own check: if it is a repeated request, it must get its stored result.
-func leaveRefusal(done func(), err error) (func(), error) {
+// leaveRefusal takes a replacement and the result of its check. A change that may not hold up readers goes on without,
+// and is refused by its own check: if it is a repeated request, it must get its stored result.
+func leaveRefusal(replacement uint64, err error) (uint64, error) {
 	if errors.Is(err, dc.Denied) {
-		return func() {}, nil
+		return 0, nil
 	}
-	return done, err
+	return replacement, err
 }
 
 // checkRow checks that who could open the row that a lock is on, or make it.

@@ -7,12 +7,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/replace"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/srv/shortlease"
@@ -55,9 +54,7 @@ type Service struct {
 
 	cfg          Config
 	format012    dc.Gate
-	replacements replace.Tracker
-	handovers    replace.Handovers
-	shortLeases  shortlease.Table
+	replacements gate.Replacements
 
 	leaders replica.Leaders[term]
 
@@ -122,7 +119,7 @@ func (s *Service) hub(g dc.GroupID) *hub {
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	h, t := s.hub(g), s.leaders.Of(g)
 	if t == nil {
-		s.handovers.Followed(g)
+		s.replacements.Handovers.Followed(g)
 	}
 	for _, ev := range events {
 		if rev, ok := ev.(*command.LockHistory); ok {
@@ -148,40 +145,11 @@ func (s *Service) admit(op string, h *dcpb.Header) (*term, dc.Principal, error) 
 	return t, p, nil
 }
 
-// do replicates one command and decodes its result.
-func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockResult, error) {
-	c := lock.Command(op)
-	if t.lean() != nil {
-		c.Version = lock.FormerVersion
-	}
-	body, err := proto.Marshal(c)
-	if err != nil {
-		return nil, dc.Errorf(dc.Internal, "lock", "", "encode %T: %w", op, err)
-	}
-	if r := c.GetRemove(); r != nil {
-		t.dirs.Shorten(shortlease.Key{Name: r.Path})
-	}
-	changed := changedBy(c)
-	dirsDone, err := t.dirs.Change(ctx, changed.dirs)
-	if err != nil {
-		return nil, err
-	}
-	filesDone := t.shortLeases.Change(t.replica.Group(), id, changed.files)
-	out, err := t.replica.Propose(replica.Until(ctx, t.over), id, body)
-	filesDone(err)
-	dirsDone(err)
-	if err != nil {
-		return nil, err
-	}
-	res := &command.LockResult{}
-	if err := command.Unmarshal(out, res); err != nil {
-		return nil, dc.Errorf(dc.Internal, "lock", "", "decode result of %T: %w", op, err)
-	}
-	return res, nil
-}
-
-// change admits a request, replicates op, and answers with what became of it.
-func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op any) (*dcpb.LockChangeReply, error) {
+// change admits a request, replicates op, and answers with what became of it. A put or a creation may be a step of a
+// replacement.
+func (s *Service) change(
+	ctx context.Context, name string, h *dcpb.Header, op any, replacement ...uint64,
+) (*dcpb.LockChangeReply, error) {
 	t, _, err := s.admit(name, h)
 	if err == nil {
 		err = s.authorize(t, name, h, op)
@@ -189,7 +157,7 @@ func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op an
 	if err != nil {
 		return nil, err
 	}
-	res, err := t.do(ctx, rpc.RequestID(h), op)
+	res, err := t.write(ctx, h, op, replacement)
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ func (s *Service) viewFor(ctx context.Context, op string, r statRequest, fn func
 	if err != nil {
 		return err
 	}
-	return s.shortLeases.View(ctx, t.replica, fn)
+	return t.shortLeases.View(ctx, t.replica, fn)
 }
 
 // lookFor is look for a Stat. A directory lease outlasts what viewFor vouches for.
@@ -53,8 +53,8 @@ func (s *Service) grantShort(out *dcpb.LockStatReply, r statRequest, rd storage.
 		untrusted(h) && checkView(rd, "lock.stat", rpc.Principal(h), path, 0, dc.MayRead) != nil {
 		return
 	}
-	leased := shortlease.Key{Name: path, Expires: f.Ephemeral}
-	out.ShortLease = s.shortLeases.Grant(dc.GroupID(h.GetGroup()), r.GetShortLease(), leased, asked)
+	t, leased := s.leaders.Of(dc.GroupID(h.GetGroup())), shortlease.Key{Name: path, Expires: f.Ephemeral}
+	out.ShortLease = t != nil && t.shortLeases.Grant(t.replica.Group(), r.GetShortLease(), leased, asked)
 	if out.ShortLease && uint64(len(f.Value)) < f.Size && f.Size <= dc.SmallValueBytes {
 		f.Value = lock.Value(rd, path)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
 	"missingos/storage"
@@ -36,9 +37,10 @@ type term struct {
 	lean    func() error    // see Config
 	over    <-chan struct{} // closed at its end
 	watches atomic.Int64
-	dirs    *shortlease.Dirs
+	gate    *gate.Gate
 
-	shortLeases *shortlease.Table // the service's
+	dirs        *shortlease.Dirs
+	shortLeases shortlease.Table
 
 	mu      sync.Mutex
 	epoch   uint64
@@ -72,9 +74,16 @@ type waiter struct {
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
-		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true, shortLeases: &s.shortLeases,
+		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
 	}
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
+	t.gate = gate.New(gate.Config{
+		Replica: r, Ended: t.over, Replacements: &s.replacements, Dirs: t.dirs, Values: &t.shortLeases,
+		Barrier: t.barrier,
+	})
+	var running sync.WaitGroup
+	running.Go(func() { t.gate.Run(ctx) })
+	defer running.Wait()
 	// From here on t hears of sessions; what it does not hear of is read by takeOver.
 	defer s.leaders.Begin(r.Group(), t)()
 	for !t.takeOver(ctx) {

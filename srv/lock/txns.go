@@ -26,27 +26,17 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.LockTxnsRequest) (*dcpb.Lock
 	if n := len(r.Txns); n == 0 || n > dc.MaxConvoy {
 		return nil, dc.Errorf(dc.Invalid, op, "", "a batch must have 1 to %d transactions (MaxConvoy)", dc.MaxConvoy)
 	}
-	c, union := &command.LockTxns{}, &command.LockTxn{}
+	c := &command.LockTxns{}
 	for _, request := range r.Txns {
 		x := s.txnCommand(p, request)
 		if x.Refusal = request.Refusal; p.UID != 0 {
 			x.Caller = caller(p)
 		}
 		c.Txns = append(c.Txns, x)
-		union.Conditions = append(union.Conditions, x.Conditions...)
-		union.Then, union.Otherwise = append(union.Then, x.Then...), append(union.Otherwise, x.Otherwise...)
 	}
-	done, err := s.awaitWriters(ctx, r.Header, readByTxn(union))
-	if err != nil {
-		return nil, err
-	}
-	defer done()
 	var res *command.LockResult
 	if r.ReadOnly {
-		err = t.replica.View(ctx, func(rd storage.Reader) (err error) {
-			res, err = lock.ReadTxns(rd, c)
-			return err
-		})
+		res, err = s.readTxns(ctx, t, c)
 	} else {
 		res, err = t.do(ctx, rpc.RequestID(r.Header), c)
 	}
@@ -58,6 +48,19 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.LockTxnsRequest) (*dcpb.Lock
 		reply.Txns = append(reply.Txns, txnReply(one))
 	}
 	return reply, nil
+}
+
+func (s *Service) readTxns(ctx context.Context, t *term, c *command.LockTxns) (res *command.LockResult, err error) {
+	done, err := s.replacements.AwaitWriters(ctx, t.replica.Group(), readByTxns(c.Txns))
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	err = t.replica.View(ctx, func(rd storage.Reader) (err error) {
+		res, err = lock.ReadTxns(rd, c)
+		return err
+	})
+	return res, err
 }
 
 // checkTxns replaces each refused transaction by its refusal. That goes through the log, so a retry gets the first

@@ -32,21 +32,6 @@ func (t *term) leaseDir(r *dcpb.TopicStatRequest) time.Duration {
 	return t.dirs.Grant(shortlease.Key{Table: r.Topic, Name: r.Group})
 }
 
-// changedDirs lists the directories that a command may change or remove.
-func changedDirs(c *command.TopicCommand) []shortlease.Key {
-	switch op := c.Op.(type) {
-	case *command.TopicCommand_Set, *command.TopicCommand_Drop:
-		return []shortlease.Key{{Table: c.Topic}}
-	case *command.TopicCommand_DropGroup:
-		return []shortlease.Key{{Table: c.Topic, Name: op.DropGroup}}
-	case *command.TopicCommand_PutGroup:
-		if !op.PutGroup.Create {
-			return []shortlease.Key{{Table: c.Topic, Name: op.PutGroup.Name}}
-		}
-	}
-	return nil
-}
-
 // keepsLeased tells whether a command leaves the settings as they are that nodes keep under directory leases: those of
 // client.Topics.LeasedSettings, and all of a consumer group's.
 func (t *term) keepsLeased(c *command.TopicCommand) (keeps bool) {
@@ -74,25 +59,4 @@ func (t *term) leaseEnds(r *dcpb.TopicStatRequest, asked time.Time) bool {
 	holder := &dcpb.ShortLeaseRequest{Seq: math.MaxUint64} // no request gives it up, not even one of the reader's node
 	return r.ShortLease && t.cfg.Format012.Check() == nil &&
 		t.ends.Grant(t.replica.Group(), holder, shortlease.Key{Table: r.Topic}, asked)
-}
-
-// changedEnds lists the topics that a command may append to, add partitions to, or drop.
-func changedEnds(c *command.TopicCommand) (keys []shortlease.Key) {
-	var parts []*command.TopicPart
-	switch op := c.Op.(type) {
-	case *command.TopicCommand_Publish:
-		parts = op.Publish.GetParts()
-	case *command.TopicCommand_Deal:
-		parts = op.Deal.GetDeadLetters()
-	case *command.TopicCommand_Seek, *command.TopicCommand_PutGroup, *command.TopicCommand_DropGroup,
-		*command.TopicCommand_Delivered, *command.TopicCommand_Sweep:
-	default:
-		return []shortlease.Key{{Table: c.Topic}} // all topics, if the command names none
-	}
-	for _, p := range parts {
-		if key := (shortlease.Key{Table: p.GetTopic()}); len(keys) == 0 || keys[len(keys)-1] != key {
-			keys = append(keys, key)
-		}
-	}
-	return keys
 }

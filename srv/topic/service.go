@@ -138,9 +138,7 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	c := &command.TopicCommand{Topic: r.Command.GetTopic(), Op: r.Command.GetOp()}
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
-		if err = t.checkRoom(op.Publish.Parts); err == nil {
-			c.Quotas, err = t.sharedQuotas(ctx, r.Command)
-		}
+		c.Quotas, err = r.Command.Quotas, t.checkRoom(op.Publish.Parts)
 	case *command.TopicCommand_Safeguards:
 		c.Op, err = s.safeguardsBy(ctx, rpc.Principal(r.Header), c.Topic, op.Safeguards)
 	case *command.TopicCommand_EndTrash:

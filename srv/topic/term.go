@@ -7,14 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
+	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/sharedquota"
 	"missingos/srv/shortlease"
 	"missingos/storage"
-	"missingos/storage/command"
 	"missingos/storage/machine/topic"
 )
 
@@ -33,6 +31,7 @@ type term struct {
 	start   func(func(context.Context)) // runs a goroutine until then; called under mu, unless ended
 	serving atomic.Bool
 	streams atomic.Int64
+	gate    *gate.Gate
 	dirs    *shortlease.Dirs
 	ends    shortlease.Table // of partitions, by topic
 	quotas  sharedquota.Meter
@@ -84,6 +83,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		timers: newBell(), garbage: newBell(), tending: newBell(), dirs: shortlease.NewDirs(r, ctx.Done(), nil),
 		untended: map[uint64]time.Time{}, couriers: map[dc.GroupID]*courier{}, dealers: map[uint64]map[string]*dealer{}, listeners: map[any]map[bell]bool{},
 	}
+	t.gate = gate.New(gate.Config{Replica: r, Ended: t.over, Dirs: t.dirs, Values: &t.ends, Barrier: t.barrier})
+	t.start(t.gate.Run)
 	end := s.leaders.Begin(r.Group(), t) // from here on t hears of events; what was before is read by takeOver
 	t.chore(ctx, "take over", nil, func(ctx context.Context) (time.Duration, error) {
 		wait, err := t.takeOver(ctx)
@@ -209,34 +210,4 @@ func (t *term) await(ctx context.Context, b bell, sign <-chan time.Time) (rung b
 	case <-ctx.Done():
 		return false, dc.Wrap(ctx.Err(), "", "")
 	}
-}
-
-// propose replicates the topic and operation of c.
-func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCommand) (*command.TopicResult, error) {
-	body, err := proto.Marshal(&command.TopicCommand{
-		Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op, Quotas: c.Quotas,
-	})
-	if err != nil {
-		return nil, dc.Errorf(dc.Invalid, "", "", "encode: %w", err)
-	}
-	dirsDone, err := t.dirs.ChangeUnless(ctx, changedDirs(c), func() bool { return t.keepsLeased(c) })
-	if err != nil {
-		return nil, err
-	}
-	endsDone := t.ends.Change(t.replica.Group(), id, changedEnds(c))
-	answer, err := t.replica.Propose(replica.Until(ctx, t.over), id, body)
-	endsDone(err)
-	dirsDone(err)
-	if err != nil {
-		return nil, err
-	}
-	result := &command.TopicResult{}
-	return result, dc.Wrap(proto.Unmarshal(answer, result), "decode answer", "")
-}
-
-// decide replicates a command of the leader's own. It has no request id: it is proposed once, and says in itself to which state it applies.
-func (t *term) decide(ctx context.Context, c *command.TopicCommand) (*command.TopicResult, error) {
-	ctx, cancel := context.WithTimeout(replica.Freeing(ctx), proposeTimeout)
-	defer cancel()
-	return t.propose(ctx, dc.RequestID{}, c)
 }

@@ -45,7 +45,9 @@ type World struct {
 	// Trash hears of the tables that go to the trash.
 	Trash metatest.Trash
 
-	queued atomic.Pointer[func()]
+	mu     sync.Mutex
+	queued map[dc.GroupID][]func() // proposals whose callers have given up
+
 	edit   func(storage.Tx)
 	local  *rpc.Local
 	tables atomic.Uint64
@@ -54,7 +56,7 @@ type World struct {
 
 // New starts so many groups, on as many nodes. The caller must Close them.
 func New(groups int) *World {
-	w := &World{local: rpc.NewLocal()}
+	w := &World{local: rpc.NewLocal(), queued: map[dc.GroupID][]func(){}}
 	peers := w.Client()
 	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true}).Kind()
 	kind.Register(w.local)
@@ -114,8 +116,8 @@ func (w *World) RemoveDescriptor(context.Context, *dcpb.MetaDropRequest) (*dcpb.
 	return &dcpb.MetaDropReply{}, nil
 }
 
-// pass runs something on its way, or does worse.
-func (w *World) pass(do func(late bool) error) error {
+// pass runs something on its way, or does worse. postpone returns what is to run instead, after the caller has left.
+func (w *World) pass(do func() error, postpone func() func()) error {
 	wait := func(most time.Duration) {
 		if most > 0 {
 			time.Sleep(1 + rand.N(most))
@@ -124,46 +126,57 @@ func (w *World) pass(do func(late bool) error) error {
 	wait(w.Latency)
 	defer wait(w.Latency)
 	if rand.Int32N(1000) >= w.Trouble.Load() {
-		return do(false)
+		return do()
 	}
 	switch rand.N(3) {
 	case 0:
-		_ = do(false)
+		_ = do()
 	case 1:
+		arrive := postpone()
 		w.late.Go(func() {
 			wait(300 * time.Millisecond)
-			_ = do(true)
+			arrive()
 		})
 	}
 	return dc.Errorf(dc.Unavailable, "", "", "lost on the way")
 }
 
-// A shaky replica does not always tell what came of a proposal.
+// A shaky replica does not always tell what came of a proposal. Like a real one, it applies proposals in their order.
 type shaky struct {
 	replica.Replica
 	w *World
 }
 
 func (s shaky) Propose(ctx context.Context, id dc.RequestID, body []byte) (result []byte, err error) {
-	if queued := s.w.queued.Swap(nil); queued != nil {
-		(*queued)()
+	postpone := func() func() {
+		s.w.mu.Lock()
+		defer s.w.mu.Unlock()
+		propose := func() { _, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body) }
+		s.w.queued[s.Group()] = append(s.w.queued[s.Group()], propose)
+		return s.applyQueued
 	}
 	if s.w.Abandon.Swap(false) {
-		s.w.queued.Store(new(func() { _, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body) }))
+		postpone()
 		return nil, dc.Interrupted
 	}
-	err = s.w.pass(func(late bool) (err error) {
-		if late {
-			_, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body)
-			return nil
-		}
+	err = s.w.pass(func() (err error) {
 		if err := s.w.intercept(body); err != nil {
 			return err
 		}
+		s.applyQueued()
 		result, err = s.Replica.Propose(ctx, id, body)
 		return cmp.Or(s.w.intercept(body), err)
-	})
+	}, postpone)
 	return result, err
+}
+
+func (s shaky) applyQueued() {
+	s.w.mu.Lock()
+	defer s.w.mu.Unlock()
+	for _, propose := range s.w.queued[s.Group()] {
+		propose()
+	}
+	delete(s.w.queued, s.Group())
 }
 
 func (w *World) intercept(body []byte) error {
@@ -192,13 +205,11 @@ func (c wire) Group(name string) (dc.GroupID, error) {
 
 func (c wire) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
 	args, unheard := proto.Clone(args.(proto.Message)), proto.Clone(reply.(proto.Message))
-	return c.w.pass(func(late bool) error {
-		if late {
-			return c.Local.Invoke(context.WithoutCancel(ctx), method, args, unheard)
-		}
+	late := func() { _ = c.Local.Invoke(context.WithoutCancel(ctx), method, args, unheard) }
+	return c.w.pass(func() error {
 		proto.Reset(reply.(proto.Message))
 		return c.Local.Invoke(ctx, method, args, reply)
-	})
+	}, func() func() { return late })
 }
 
 // Records lists the keys that all groups store, of some kinds: see storage/machine/kv/keys.go.
