@@ -4,15 +4,12 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -60,7 +57,7 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 		if c == nil {
 			return nil, dc.Errorf(dc.Unsupported, op, "", "the replication manager is not running on this node")
 		}
-		return c.check(ctx, q)
+		return c.Check(ctx, q)
 	}
 	return nil, dc.Errorf(dc.Invalid, op, q.Part, "unknown part of the check")
 }
@@ -196,134 +193,4 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 	s.cfg.Log.Warn("found inconsistent file metadata",
 		"group", r.Group(), "where", f.Where, "what", f.Text, "mended", f.Mended)
 	return nil
-}
-
-// check compares a page of blocks with what the nodes have, and has what is wrong looked at if that is asked for.
-func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
-	var from file.BlockID
-	if len(q.From) > 0 {
-		var err error
-		if from, err = file.ParseBlockID(q.From); err != nil {
-			return nil, err
-		}
-	}
-	limit := scanPage
-	if q.Read {
-		limit = file.MaxFetch // so many are read within one answer's time
-	}
-	members, page, err := c.heardPage(ctx, from, limit)
-	if err != nil {
-		return nil, err
-	}
-	corrupt := map[file.BadCopy]bool{}
-	if q.Read {
-		c.readAll(ctx, page, corrupt)
-		if err := c.markDeleted(page); err != nil {
-			return nil, err
-		}
-	}
-	out := &dcpb.DataCheckReply{Checked: uint64(len(page))}
-	if len(page) == limit {
-		out.Next = page[limit-1].Block.Bytes()
-	}
-	for _, h := range page {
-		if fs := findings(members, h, corrupt); len(fs) > 0 && !h.deleted {
-			out.Findings = append(out.Findings, fs...)
-			if q.Repair {
-				c.note(h.Block, 0)
-				for _, n := range h.bad {
-					c.note(h.Block, n)
-				}
-			}
-		}
-	}
-	return out, nil
-}
-
-// heardPage is page for a check. A new leader waits a while for nodes that it has not heard from: all may just have started. It does so once in its term and not
-// for each page, as they may also be down.
-func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map[dc.NodeID]Member, []held, error) {
-	for {
-		members, late := c.view.Load().members, time.Since(c.began) > hearWithin
-		page, err := c.page(ctx, members, from, nil, limit)
-		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return inDoubt(members, h) })
-		if err != nil || !doubt || late {
-			return members, page, err
-		}
-		if !retry.Sleep(ctx, c.cfg.Every/4) {
-			return nil, nil, dc.Wrap(ctx.Err(), "data check", "")
-		}
-	}
-}
-
-// inDoubt tells whether no node has said that it has a good copy of a block, and one that may have has not been heard from.
-func inDoubt(members map[dc.NodeID]Member, h held) bool {
-	return !h.deleted && len(h.up) == 0 && len(keep(members, h)) > 0
-}
-
-// readAll has the nodes read the blocks of a page.
-func (c *care) readAll(ctx context.Context, page []held, corrupt map[file.BadCopy]bool) {
-	asked := map[dc.NodeID][]int{}
-	for i, h := range page {
-		for _, n := range h.up {
-			asked[n] = append(asked[n], i)
-		}
-	}
-	for n, which := range asked {
-		ids := make([]file.BlockID, len(which))
-		for i, at := range which {
-			ids[i] = page[at].Block
-		}
-		each, err := c.cfg.Stores.VerifyBlocks(ctx, n, ids)
-		if err != nil {
-			continue
-		}
-		for i, at := range which {
-			if h := &page[at]; each[i] != nil {
-				corrupt[file.BadCopy{Block: h.Block, Node: n}] = dc.KindOf(each[i]) == dc.Corrupt
-				h.up, h.bad = drop(h.up, n), append(h.bad, n)
-			}
-		}
-	}
-}
-
-func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]bool) (all []*dcpb.DataFinding) {
-	find := func(what, format string, args ...any) {
-		all = append(all, &dcpb.DataFinding{What: what, Where: "block " + h.Block.String(), Text: fmt.Sprintf(format, args...)})
-	}
-	name := func(n dc.NodeID) string {
-		if m := members[n]; m.Name != "" {
-			return m.Name
-		}
-		return n.String()
-	}
-	for _, n := range h.bad {
-		if corrupt[file.BadCopy{Block: h.Block, Node: n}] {
-			find("corrupt", "the copy on %s is damaged", name(n))
-		} else {
-			find("missing", "%s should have a copy, but does not", name(n))
-		}
-	}
-	keep := keep(members, h)
-	staying, wanted := 0, h.Layout.Replicas()
-	for _, m := range members {
-		if !m.gone() && !m.Drain {
-			staying++
-		}
-	}
-	switch {
-	case inDoubt(members, h) && h.unasked != nil:
-		find("unasked", "it is unknown whether it has a good copy: %v", h.unasked)
-	case inDoubt(members, h):
-		find("unasked",
-			"it is unknown whether it has a good copy: %d of its nodes, such as %s, have not been heard from",
-			len(keep), name(keep[0]))
-	case len(h.up) == 0:
-		find("lost", "no node has a good copy, except perhaps a dead or removed one")
-	case len(keep) < min(staying, wanted) && len(h.bad) == 0:
-		find("few", "it has %d copies, but should have %d", len(keep), min(staying, wanted))
-	case len(h.Nodes) > wanted && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):
-		find("surplus", "it has %d copies, but should have %d", len(h.Nodes), wanted)
-	}
-	return all
 }

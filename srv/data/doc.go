@@ -18,5 +18,5 @@
 // Members trust each other with blocks: one may read and delete any block by its name; who may read a file is decided
 // where its block names are given out. Workers, and callers whom the policy restricts, pass [Service.Guard].
 //
-// Lock order: opens.mu, care.mu and blockIndex.mu are held briefly, and never together. It does not route to leaders.
+// Lock order: opens.mu is held briefly, and then nothing. It does not route to leaders.
 package data

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/srv/data/internal/replication"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
@@ -37,7 +38,7 @@ type term struct {
 	seen    map[file.Ino]time.Time  // when orphans were first seen that wait for their purge
 	quiet   map[dc.NodeID]time.Time // nodes that did not answer, left alone until then
 	pruned  file.Ino                // the tree that had the last turn
-	care    *care                   // nil: nobody cares for blocks
+	care    *replication.Manager    // nil: nobody cares for blocks
 	locks   *locks
 	planner *planner // nil: nobody plans
 	load    load
@@ -70,7 +71,14 @@ func (t *term) spare(grace time.Duration) {
 // recount has the care for blocks make a round soon.
 func (t *term) recount() {
 	if t.care != nil {
-		t.care.recheck()
+		t.care.Recheck()
+	}
+}
+
+func wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
 	}
 }
 
@@ -86,9 +94,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.rescheduled, t.cataloged = make(chan struct{}, 1), make(chan struct{}, 1)
 	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
-	if s.cfg.Care.Stores != nil && (s.cfg.Care.Members != nil || s.cfg.Care.Watch != nil) {
-		t.care = newCare(s.cfg.Care, r, s.cfg.Log)
-	}
+	t.care = s.newReplication(r)
 	t.load.busy = s.cfg.Planner.busy()
 	if t.load.began = time.Now(); s.cfg.Planner.Fleet != nil {
 		t.planner = newPlanner(s.cfg.Planner, r, t, s.cfg.Log)
@@ -98,7 +104,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	defer s.resign(ctx, r)
 	var beside sync.WaitGroup
 	if t.care != nil { // only now, when it hears every change that its index does not read
-		beside.Go(func() { t.care.run(ctx) })
+		beside.Go(func() { t.care.Run(ctx) })
 	}
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendTrash(ctx, r, t) })
@@ -283,7 +289,7 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 			continue
 		}
 		all.Go(func() error {
-			done[i], errs[i] = s.collectAt(ctx, r, n, t.care != nil && t.care.hasRemoved(n))
+			done[i], errs[i] = s.collectAt(ctx, r, n, t.care != nil && t.care.Member(n).Removed)
 			return nil
 		})
 	}

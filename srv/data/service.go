@@ -156,7 +156,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		}
 	}
 	if t.care != nil {
-		t.care.hear(events)
+		t.care.Hear(events)
 	}
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return

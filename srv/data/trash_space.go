@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	fullBelowBytes  = 2 * dc.MaxBlockBytes // free above a node's reserve
-	enoughCopies    = 2                    // with which a write of a block succeeds
 	firstRoundBytes = 32 * dc.MiB
 	maxRoundBytes   = 16 << 30
 	stopsAtOnce     = file.TallyPage / 2
@@ -55,7 +53,7 @@ func (k *trashKeeper) makeRoom(ctx context.Context) error {
 	if wait, err := k.awaitsRound(); wait || err != nil {
 		return err
 	}
-	if !k.t.care.outOfSpace(ctx, lately(wantedFor, state.wanted.Load())) {
+	if !k.t.care.OutOfSpace(ctx, lately(wantedFor, state.wanted.Load())) {
 		return nil
 	}
 	size := int64(firstRoundBytes)
@@ -120,10 +118,9 @@ func (k *trashKeeper) collecting(rd storage.Reader) bool {
 			k.round.garbage[n] = data.Garbage(rd, n, sweepPage)
 		}
 	}
-	members := k.t.care.view.Load().members
 	for n, ids := range k.round.garbage {
 		waits := func(id file.BlockID) bool { return data.AwaitsDeletion(rd, id.Bytes(), n) }
-		if members[n].Up && slices.ContainsFunc(ids, waits) {
+		if k.t.care.Member(n).Up && slices.ContainsFunc(ids, waits) {
 			return true
 		}
 	}
@@ -239,34 +236,6 @@ func (k *trashKeeper) reclaimable(
 	page, err = others.Reclaimable(ctx, stops)
 	*silent = ctx.Err() != nil
 	return page, err
-}
-
-// outOfSpace tells whether too few nodes have room to write a block or, if a write has been refused, whether
-// any is full. Heartbeats are seconds old, so they only choose the nodes to ask.
-func (c *care) outOfSpace(ctx context.Context, refused bool) bool {
-	return slices.ContainsFunc(c.likelyFull(refused), func(n dc.NodeID) bool {
-		ctx, cancel := context.WithTimeout(ctx, briefTimeout)
-		defer cancel()
-		store, err := c.cfg.Stores.StoreSpace(ctx, n)
-		return err == nil && store.Free <= fullBelowBytes
-	})
-}
-
-func (c *care) likelyFull(refused bool) (nodes []dc.NodeID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	usable := 0
-	for n, state := range c.nodes {
-		if !refused && c.usableLocked(n) {
-			if usable++; usable == enoughCopies {
-				return nil
-			}
-		} else if state.known {
-			nodes = append(nodes, n)
-		}
-	}
-	slices.SortFunc(nodes, func(a, b dc.NodeID) int { return cmp.Compare(c.nodes[a].Free, c.nodes[b].Free) })
-	return nodes[:min(len(nodes), file.Replicas)]
 }
 
 // wantRoom notes that a write has found the disks full, and tells whether emptying the group's trashes may help.

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -26,7 +26,7 @@ type walk struct {
 }
 
 // startWalksLocked replaces the walks of a node whose state has changed. Those of other nodes go on.
-func (c *care) startWalksLocked(m Member) {
+func (c *Manager) startWalksLocked(m Member) {
 	c.walks = slices.DeleteFunc(c.walks, func(w *walk) bool { return w.node == m.Node })
 	switch {
 	case m.gone():
@@ -37,7 +37,7 @@ func (c *care) startWalksLocked(m Member) {
 }
 
 // find queues the blocks of nodes that are gone or draining. Each walk has a page in turn, so none can starve another.
-func (c *care) find(ctx context.Context) {
+func (c *Manager) find(ctx context.Context) {
 	c.repeat(ctx, c.wakeFinder, func() (progress bool) {
 		c.mu.Lock()
 		walks := slices.Clone(c.walks)
@@ -51,7 +51,7 @@ func (c *care) find(ctx context.Context) {
 
 // checkNoted queues the blocks that were reported or are to be tried again. It runs beside find, because reading a
 // reported copy can take long.
-func (c *care) checkNoted(ctx context.Context) {
+func (c *Manager) checkNoted(ctx context.Context) {
 	c.repeat(ctx, c.wakeChecker, func() bool {
 		c.takeRetries()
 		return c.takeNoted(ctx)
@@ -59,7 +59,7 @@ func (c *care) checkNoted(ctx context.Context) {
 }
 
 // repeat calls step until ctx ends. After a step without progress it waits to be woken, for cfg.Every at most.
-func (c *care) repeat(ctx context.Context, woken <-chan struct{}, step func() (progress bool)) {
+func (c *Manager) repeat(ctx context.Context, woken <-chan struct{}, step func() (progress bool)) {
 	tick := time.NewTicker(c.cfg.Every)
 	defer tick.Stop()
 	for ctx.Err() == nil {
@@ -75,7 +75,7 @@ func (c *care) repeat(ctx context.Context, woken <-chan struct{}, step func() (p
 }
 
 // advance queues what the next page of a walk needs, and tells whether there was one.
-func (c *care) advance(ctx context.Context, w *walk) bool {
+func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	c.mu.Lock()
 	full := c.queue[w.class].blocks > maxQueued-scanPage
 	c.mu.Unlock()
@@ -111,7 +111,7 @@ func (c *care) advance(ctx context.Context, w *walk) bool {
 }
 
 // withOneCopy selects the blocks whose rows name exactly one node that is not gone.
-func (c *care) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) (selected []file.BlockID, err error) {
+func (c *Manager) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) (selected []file.BlockID, err error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -127,7 +127,7 @@ func (c *care) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) (se
 }
 
 // inspect reads the rows of blocks and asks their nodes for them.
-func (c *care) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []file.BlockID) ([]held, error) {
+func (c *Manager) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []file.BlockID) ([]held, error) {
 	page, err := c.rows(file.BlockID{}, ids, len(ids))
 	if err != nil {
 		return nil, err
@@ -142,7 +142,7 @@ func (c *care) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []
 }
 
 // retryLaterLocked has a block looked at again after a pause, which grows while attempts keep failing.
-func (c *care) retryLaterLocked(id file.BlockID) {
+func (c *Manager) retryLaterLocked(id file.BlockID) {
 	if len(c.retries) == 0 {
 		c.retryAt = time.Now().Add(c.retry)
 	}
@@ -154,7 +154,7 @@ func (c *care) retryLaterLocked(id file.BlockID) {
 }
 
 // takeRetries notes the blocks whose pause is over.
-func (c *care) takeRetries() {
+func (c *Manager) takeRetries() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.retries) == 0 || time.Now().Before(c.retryAt) {

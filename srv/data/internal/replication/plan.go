@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"cmp"
@@ -45,7 +45,7 @@ type held struct {
 }
 
 // round goes through all blocks, counts them, and queues what they need.
-func (c *care) round(ctx context.Context) error {
+func (c *Manager) round(ctx context.Context) error {
 	c.mu.Lock()
 	c.scanning, c.recount, c.dueAt = true, false, time.Now().Add(roundEvery)
 	c.mu.Unlock()
@@ -102,7 +102,7 @@ func (c *care) round(ctx context.Context) error {
 }
 
 // publish makes a round's counts those that status tells.
-func (c *care) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) {
+func (c *Manager) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) {
 	c.mu.Lock()
 	c.holds = holds
 	s := &c.status
@@ -116,10 +116,12 @@ func (c *care) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) 
 }
 
 // wanted is how many copies a block should have by default: three, or as many as there are nodes that are to stay.
-func (c *care) wanted() int { return min(c.view.Load().staying, file.Replicas) }
+func (c *Manager) wanted() int { return min(c.view.Load().staying, file.Replicas) }
 
 // page reads blocks, up to limit of those after from or those of ids, and asks the nodes that are up for them.
-func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file.BlockID, ids []file.BlockID, limit int) ([]held, error) {
+func (c *Manager) page(
+	ctx context.Context, members map[dc.NodeID]Member, from file.BlockID, ids []file.BlockID, limit int,
+) ([]held, error) {
 	page, err := c.rows(from, ids, limit)
 	if err != nil {
 		return nil, err
@@ -129,7 +131,7 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 }
 
 // rows reads the rows of ids or, if that is nil, up to limit rows after from.
-func (c *care) rows(from file.BlockID, ids []file.BlockID, limit int) (page []held, err error) {
+func (c *Manager) rows(from file.BlockID, ids []file.BlockID, limit int) (page []held, err error) {
 	err = c.r.Local(func(rd storage.Reader) error {
 		c.groups.Store(data.LoadShare(rd).GetGroups())
 		var all []data.Holding
@@ -159,7 +161,7 @@ type silences map[dc.NodeID]time.Time
 // ask has the nodes that are up say which blocks of a page they have, all at the same time. A node that has let a
 // question time out lately is left out. If own is not nil, only the questions that are noted there count: a caller
 // that reports lost blocks must not go by the shorter deadline of a walk.
-func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, own silences) {
+func (c *Manager) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, own silences) {
 	asked := map[dc.NodeID][]int{}
 	c.mu.Lock()
 	for i, h := range page {
@@ -198,7 +200,7 @@ func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []hel
 }
 
 // have asks one node for the sizes of some blocks of a page.
-func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, own silences) ([]uint32, error) {
+func (c *Manager) have(ctx context.Context, n dc.NodeID, page []held, which []int, own silences) ([]uint32, error) {
 	c.mu.Lock()
 	node, began := c.nodes[n], time.Now()
 	silentAt := node.silentAt
@@ -225,7 +227,7 @@ func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, 
 }
 
 // markDeleted looks again at the rows of blocks that some node has not: files are overwritten and removed while nodes are asked.
-func (c *care) markDeleted(page []held) error {
+func (c *Manager) markDeleted(page []held) error {
 	return c.r.Local(func(rd storage.Reader) error {
 		for i, h := range page {
 			if len(h.bad) == 0 {
@@ -240,7 +242,7 @@ func (c *care) markDeleted(page []held) error {
 }
 
 // isBad tells whether a copy was read and found bad, and notes that it was met. c.mu must be held.
-func (c *care) isBad(id file.BlockID, n dc.NodeID) bool {
+func (c *Manager) isBad(id file.BlockID, n dc.NodeID) bool {
 	_, bad := c.bad[file.BadCopy{Block: id, Node: n}]
 	if bad {
 		c.bad[file.BadCopy{Block: id, Node: n}] = true
@@ -249,7 +251,7 @@ func (c *care) isBad(id file.BlockID, n dc.NodeID) bool {
 }
 
 // unmet sets out to forget bad copies that a round does not meet: nobody references them any more.
-func (c *care) unmet() {
+func (c *Manager) unmet() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for b := range c.bad {
@@ -257,7 +259,7 @@ func (c *care) unmet() {
 	}
 }
 
-func (c *care) forgetUnmet() {
+func (c *Manager) forgetUnmet() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for b, met := range c.bad {
@@ -278,7 +280,7 @@ func keep(members map[dc.NodeID]Member, h held) []dc.NodeID {
 	return keep
 }
 
-func (c *care) count(n *counts, h held) {
+func (c *Manager) count(n *counts, h held) {
 	if h.deleted {
 		return
 	}
@@ -299,13 +301,13 @@ func (c *care) count(n *counts, h held) {
 	}
 }
 
-func (c *care) dueAfter(d time.Duration) {
+func (c *Manager) dueAfter(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.dueAfterLocked(d)
 }
 
-func (c *care) dueAfterLocked(d time.Duration) {
+func (c *Manager) dueAfterLocked(d time.Duration) {
 	if at := time.Now().Add(d); at.Before(c.dueAt) {
 		c.dueAt = at
 		wake(c.wakeScanner)
@@ -314,7 +316,7 @@ func (c *care) dueAfterLocked(d time.Duration) {
 
 // plan says what a block needs next: a bad copy put right in its place, a copy elsewhere for one that is gone or on a draining node, or one fewer. Nothing is ever
 // dropped in the place of which there is not another already, but what is bad, or on nodes that are gone.
-func (c *care) plan(h held) (task, bool) {
+func (c *Manager) plan(h held) (task, bool) {
 	keep := keep(c.members, h)
 	t := task{block: h.Block, bytes: h.Bytes, layout: h.Layout, copies: len(keep), from: h.up, was: h.Nodes}
 	if len(h.up) == 0 {
@@ -343,7 +345,7 @@ func (c *care) plan(h held) (task, bool) {
 }
 
 // replace has t add a node, in the place of one that does not count, if there is one.
-func (c *care) replace(t *task, h held, keep []dc.NodeID, to dc.NodeID) {
+func (c *Manager) replace(t *task, h held, keep []dc.NodeID, to dc.NodeID) {
 	t.target, t.now = to, slices.Clone(h.Nodes)
 	for i, n := range t.now {
 		if !slices.Contains(keep, n) {
@@ -358,7 +360,7 @@ func (c *care) replace(t *task, h held, keep []dc.NodeID, to dc.NodeID) {
 }
 
 // tidy plans what is not about safety: a draining node is left, surplus goes, removed nodes are forgotten.
-func (c *care) tidy(t task, h held, keep []dc.NodeID) (task, bool) {
+func (c *Manager) tidy(t task, h held, keep []dc.NodeID) (task, bool) {
 	for _, n := range keep {
 		if !c.members[n].Drain {
 			continue
@@ -397,13 +399,13 @@ func drop(nodes []dc.NodeID, n dc.NodeID) []dc.NodeID {
 }
 
 // room tells whether a node is known to have room for a block and all that is on the way to it.
-func (c *care) room(n dc.NodeID, bytes int) bool {
+func (c *Manager) room(n dc.NodeID, bytes int) bool {
 	s := c.nodes[n]
 	return s != nil && s.known && s.Free-s.coming > int64(bytes)+dc.MaxBlockBytes
 }
 
 // use is how full a node's store is, from 0 to 1, with what is on the way to it.
-func (c *care) use(n dc.NodeID) float64 {
+func (c *Manager) use(n dc.NodeID) float64 {
 	s := c.nodes[n]
 	if s == nil || s.Used+s.Free <= 0 {
 		return 1
@@ -412,7 +414,7 @@ func (c *care) use(n dc.NodeID) float64 {
 }
 
 // shared counts with how many of others n shares a zone, and a rack of it: labels as for groups.
-func (c *care) shared(n dc.NodeID, others []dc.NodeID) (zones, racks int) {
+func (c *Manager) shared(n dc.NodeID, others []dc.NodeID) (zones, racks int) {
 	m := c.members[n]
 	for _, id := range others {
 		if o := c.members[id]; id != n && o.Zone == m.Zone {
@@ -426,7 +428,7 @@ func (c *care) shared(n dc.NodeID, others []dc.NodeID) (zones, racks int) {
 }
 
 // worst is the node that can best be done without: that shares most, then the fullest.
-func (c *care) worst(nodes []dc.NodeID) dc.NodeID {
+func (c *Manager) worst(nodes []dc.NodeID) dc.NodeID {
 	return slices.MaxFunc(nodes, func(a, b dc.NodeID) int {
 		za, ra := c.shared(a, nodes)
 		zb, rb := c.shared(b, nodes)

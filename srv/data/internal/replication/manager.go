@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
+	"missingos/storage/command"
 )
 
 // Stores is what the care for blocks asks of the nodes' block services. client.Data is one.
@@ -44,8 +45,8 @@ func (m Member) gone() bool { return m.Dead || m.Removed }
 // leaving tells whether the node's blocks are to be copied elsewhere.
 func (m Member) leaving() bool { return m.gone() || m.Drain }
 
-// CareConfig says how blocks are cared for. Without Stores, and Members or Watch, they are not.
-type CareConfig struct {
+// Config says how blocks are cared for. Without Stores, and Members or Watch, they are not.
+type Config struct {
 	Stores  Stores
 	Members func(ctx context.Context) ([]Member, error)
 	// Watch, if set, is used instead of Members. Each leader calls it once, and the result repeatedly. That gives all
@@ -87,14 +88,15 @@ const (
 	scanRest = 50 * time.Microsecond
 )
 
-// care is one term's replication manager for the blocks of a group. See [care.run] for its goroutines.
-type care struct {
-	cfg   CareConfig
-	log   *slog.Logger
-	r     replica.Replica
-	began time.Time
-	index blockIndex
-	view  atomic.Pointer[memberView] // for readers without mu
+// A Manager is one term's replication manager for the blocks of a group. See [Manager.Run] for its goroutines.
+type Manager struct {
+	cfg     Config
+	log     *slog.Logger
+	r       replica.Replica
+	propose Proposer
+	began   time.Time
+	index   blockIndex
+	view    atomic.Pointer[memberView] // for readers without mu
 	// groups is how many there are, as of the last page. Each balances its own blocks, as if it had that part of every store.
 	groups atomic.Uint32
 
@@ -145,7 +147,11 @@ type counts struct {
 	lastErr          string
 }
 
-func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
+// A Proposer replicates a command of the leader's own.
+type Proposer func(context.Context, *command.DataCommand) (*command.DataResult, error)
+
+// New makes the manager of a term. The caller must call [Manager.Run], and pass all events to [Manager.Hear].
+func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Manager {
 	if cfg.Rate == 0 {
 		cfg.Rate = defaultRate
 	}
@@ -155,8 +161,8 @@ func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
 	if cfg.Allowed == nil {
 		cfg.Allowed = func() error { return nil }
 	}
-	c := &care{
-		cfg: cfg, r: r, began: time.Now(), log: log.With("group", r.Group().String()),
+	c := &Manager{
+		cfg: cfg, r: r, propose: propose, began: time.Now(), log: log.With("group", r.Group().String()),
 		wakeChecker: make(chan struct{}, 1), wakeFinder: make(chan struct{}, 1),
 		wakeScanner: make(chan struct{}, 1), wakeWorker: make(chan struct{}, 1),
 		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
@@ -174,14 +180,14 @@ func wake(ch chan<- struct{}) {
 	}
 }
 
-// note has a block looked at soon. node, if not 0, is said to have a bad copy.
-func (c *care) note(id file.BlockID, node dc.NodeID) {
+// Note has a block looked at soon. node, if not 0, is said to have a bad copy.
+func (c *Manager) Note(id file.BlockID, node dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.noteLocked(id, node)
 }
 
-func (c *care) noteLocked(id file.BlockID, node dc.NodeID) {
+func (c *Manager) noteLocked(id file.BlockID, node dc.NodeID) {
 	if c.noted[id] == nil {
 		if len(c.noted) >= maxNoted {
 			c.dueAfterLocked(0)
@@ -195,10 +201,10 @@ func (c *care) noteLocked(id file.BlockID, node dc.NodeID) {
 	wake(c.wakeChecker)
 }
 
-// recheck has a round begin soon.
-func (c *care) recheck() { c.dueAfter(0) }
+// Recheck has a round begin soon.
+func (c *Manager) Recheck() { c.dueAfter(0) }
 
-// run cares until ctx ends. Nothing that finds work waits for the copies, and the copies wait for no scan:
+// Run cares until ctx ends. Nothing that finds work waits for the copies, and the copies wait for no scan:
 //
 //   - watch follows the members and their free space.
 //   - buildIndex reads which node has which blocks.
@@ -206,7 +212,7 @@ func (c *care) recheck() { c.dueAfter(0) }
 //   - checkNoted queues blocks that were reported, and those whose copy failed.
 //   - scan counts all blocks, queues what the others have missed, and balances.
 //   - work copies what is queued.
-func (c *care) run(ctx context.Context) {
+func (c *Manager) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	listed := make(chan struct{})
@@ -225,7 +231,7 @@ func (c *care) run(ctx context.Context) {
 
 // scan makes a round when one is due, and balances when nothing else is to be done. A change of members makes the next
 // round due, but never restarts one.
-func (c *care) scan(ctx context.Context) {
+func (c *Manager) scan(ctx context.Context) {
 	tick := time.NewTicker(c.cfg.Every)
 	defer tick.Stop()
 	for ticks := 0; ctx.Err() == nil; {
@@ -256,13 +262,13 @@ func (c *care) scan(ctx context.Context) {
 }
 
 // say notes an error for status, and logs it when it is a new one.
-func (c *care) say(text string) {
+func (c *Manager) say(text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.sayLocked(text)
 }
 
-func (c *care) sayLocked(text string) {
+func (c *Manager) sayLocked(text string) {
 	if text != "" && text != c.status.lastErr {
 		c.log.Info("block replication failed", "err", text)
 	}
@@ -272,7 +278,7 @@ func (c *care) sayLocked(text string) {
 var doings = [classes]string{"repairing", "repairing", "repairing", "draining", "tidying", "balancing"}
 
 // doingLocked names the most urgent work for status.
-func (c *care) doingLocked() string {
+func (c *Manager) doingLocked() string {
 	for class, q := range c.queue {
 		if q.blocks+q.running > 0 {
 			return doings[class]

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -168,7 +168,7 @@ func (s *blockSet) after(id file.BlockID, limit int) (ids []file.BlockID) {
 }
 
 // buildIndex reads all block rows once. It asks no node.
-func (c *care) buildIndex(ctx context.Context) {
+func (c *Manager) buildIndex(ctx context.Context) {
 	for {
 		complete, err := c.index.build(c.r.Local)
 		wake(c.wakeFinder)
@@ -183,8 +183,8 @@ func (c *care) buildIndex(ctx context.Context) {
 	}
 }
 
-// hear takes in committed events. It runs on the apply path.
-func (c *care) hear(events []any) {
+// Hear takes in committed events. It runs on the apply path.
+func (c *Manager) Hear(events []any) {
 	for _, e := range events {
 		if w, ok := e.(data.CopiesWanted); ok {
 			c.hearWanted(w)
@@ -197,7 +197,13 @@ func (c *care) hear(events []any) {
 		// A late writer or an arriving slot can name a node after the walk over its blocks has passed.
 		members := c.view.Load().members
 		if slices.ContainsFunc(placed.Now, func(n uint64) bool { return members[dc.NodeID(n)].leaving() }) {
-			c.note(placed.Block, 0)
+			c.Note(placed.Block, 0)
 		}
 	}
+}
+
+// Stored returns a page of the blocks that a node should have, as far as the index knows them.
+func (c *Manager) Stored(n dc.NodeID, after file.BlockID) []file.BlockID {
+	ids, _ := c.index.list(n, after, dc.MaxScanPage)
+	return ids
 }

@@ -1,19 +1,38 @@
 package data
 
 import (
-	"cmp"
 	"context"
-	"slices"
-	"time"
 
+	"missingos/srv/data/internal/replication"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
+
+type (
+	// CareConfig configures the replication manager.
+	CareConfig = replication.Config
+	// Stores is what the replication manager asks of the nodes' block services. client.Data is one.
+	Stores = replication.Stores
+	// A Member is a node as meta's leader sees it.
+	Member = replication.Member
+)
+
+// newReplication returns the replication manager of a term, or nil if the service has none.
+func (s *Service) newReplication(r replica.Replica) *replication.Manager {
+	cfg := s.cfg.Care
+	if cfg.Stores == nil || cfg.Members == nil && cfg.Watch == nil {
+		return nil
+	}
+	return replication.New(cfg, r, func(ctx context.Context, c *command.DataCommand) (*command.DataResult, error) {
+		return propose(ctx, r, r.NewID(), c)
+	}, s.cfg.Log)
+}
 
 // Locate tells where blocks are now. An fsync asks it while blocks of its file lack their second copy, so those of a
 // named file go to the front of the queue.
@@ -36,7 +55,11 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 				return err
 			}
 			h, _ := data.Held(rd, id)
-			out.Places = append(out.Places, &dcpb.DataPlace{Nodes: numbers(h.Nodes)})
+			place := &dcpb.DataPlace{}
+			for _, n := range h.Nodes {
+				place.Nodes = append(place.Nodes, uint64(n))
+			}
+			out.Places = append(out.Places, place)
 			if q.Ino != 0 && len(h.Nodes) == 1 && h.Layout.Replicas() > 1 {
 				single = append(single, id)
 			}
@@ -44,24 +67,9 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 		return nil
 	})
 	if t := s.leaders.Of(dc.GroupID(q.Header.GetGroup())); err == nil && len(single) > 0 && t != nil && t.care != nil {
-		t.care.hurry(ctx, single)
+		t.care.Hurry(ctx, single)
 	}
 	return out, err
-}
-
-// hurry queues blocks before all others of their class.
-func (c *care) hurry(ctx context.Context, ids []file.BlockID) {
-	members := c.view.Load().members
-	if members == nil {
-		return
-	}
-	page, _ := c.inspect(ctx, members, ids) // the caller asks again
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, h := range page {
-		h.awaited = true
-		c.enqueue(h)
-	}
 }
 
 // Stored lists a page of the blocks that the calling node should have, as far as the index knows them.
@@ -80,7 +88,7 @@ func (s *Service) Stored(_ context.Context, q *dcpb.DataStoredRequest) (*dcpb.Da
 	if c == nil {
 		return out, nil
 	}
-	ids, _ := c.index.list(rpc.Principal(q.Header).Node, after, dc.MaxScanPage)
+	ids := c.Stored(rpc.Principal(q.Header).Node, after)
 	for _, id := range ids {
 		out.Blocks = append(out.Blocks, id.Bytes())
 	}
@@ -107,14 +115,14 @@ func (s *Service) Bad(_ context.Context, q *dcpb.DataBadRequest) (*dcpb.DataBadR
 			return nil, err
 		}
 		if c != nil {
-			c.note(id, dc.NodeID(b.Node))
+			c.Note(id, dc.NodeID(b.Node))
 		}
 	}
 	return &dcpb.DataBadReply{}, nil
 }
 
 // caring admits a request of a daemon and finds the care of its group; nil if this cluster's blocks are not cared for.
-func (s *Service) caring(op string, h *dcpb.Header) (*care, error) {
+func (s *Service) caring(op string, h *dcpb.Header) (*replication.Manager, error) {
 	r, _, err := s.admitTo(dc.VerbAdmin, op, h)
 	if err != nil {
 		return nil, err
@@ -125,9 +133,6 @@ func (s *Service) caring(op string, h *dcpb.Header) (*care, error) {
 	return nil, dc.Errorf(dc.Unavailable, op, "", "this node has only just become the group's leader; try again")
 }
 
-// hasRemoved tells whether a node has been removed for ever.
-func (c *care) hasRemoved(n dc.NodeID) bool { return c.view.Load().members[n].Removed }
-
 // Care tells how blocks are.
 func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCareReply, error) {
 	c, err := s.caring("data status", q.Header)
@@ -137,67 +142,7 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 	if c == nil {
 		return nil, dc.Errorf(dc.Unsupported, "data status", "", "the replication manager is not running on this node")
 	}
-	if !q.NoRecount {
-		c.refresh()
-	}
-	out := c.tell()
+	out := c.Status(!q.NoRecount)
 	out.Leader = uint64(rpc.Principal(q.Header).Node)
 	return out, nil
-}
-
-// refresh has the blocks counted again for somebody who looks, unless that was done lately, as measured by what it takes.
-func (c *care) refresh() {
-	c.mu.Lock()
-	old := !c.status.counted.IsZero() && time.Since(c.status.counted) > max(countFresh, 100*c.status.countTook)
-	c.mu.Unlock()
-	if old {
-		c.recheck()
-	}
-}
-
-// tell describes the care.
-func (c *care) tell() *dcpb.DataCareReply {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s := &c.status
-	out := &dcpb.DataCareReply{
-		Blocks: s.blocks, Bytes: s.bytes, Lost: s.lost, Short: s.short, Rate: s.rate(),
-		Done: s.done, DoneBytes: s.doneBytes, Failed: s.failed, Doing: c.doingLocked(), LastError: s.lastErr,
-		Wanted: uint64(s.wanted), RateLimit: c.cfg.Rate,
-	}
-	for _, q := range c.queue {
-		out.Queued, out.QueuedBytes = out.Queued+uint64(q.blocks), out.QueuedBytes+uint64(q.bytes)
-		out.Moving += uint64(q.running)
-	}
-	if !s.counted.IsZero() {
-		out.CountedMs = s.counted.UnixMilli()
-	}
-	out.Copies = s.byCopies(c.view.Load().staying)
-	for _, id := range s.lostBlocks {
-		out.LostBlocks = append(out.LostBlocks, id.String())
-	}
-	for id, m := range c.members {
-		if m.Removed {
-			continue
-		}
-		st := &dcpb.DataStore{Node: uint64(id), Name: m.Name, State: m.state()}
-		if sp := c.nodes[id]; sp != nil && sp.known {
-			st.Known, st.Used, st.Free, st.Blocks = true, sp.Used, sp.Free, sp.Blocks
-		}
-		out.Stores = append(out.Stores, st)
-	}
-	slices.SortFunc(out.Stores, func(a, b *dcpb.DataStore) int { return cmp.Compare(a.Node, b.Node) })
-	return out
-}
-
-func (m Member) state() string {
-	switch {
-	case m.Dead:
-		return "dead"
-	case !m.Up:
-		return "down"
-	case m.Drain:
-		return "draining"
-	}
-	return "up"
 }

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 )
 
 // idleCare is a manager that does not run and has no scan due, for nodes that each have free bytes.
-func idleCare(t *testing.T, nodes int, free int64) *care {
+func idleCare(t *testing.T, nodes int, free int64) *Manager {
 	t.Helper()
 	m := replica.NewMemory(4, replica.Kind{Machine: data.New})
 	t.Cleanup(m.Close)
@@ -22,7 +22,7 @@ func idleCare(t *testing.T, nodes int, free int64) *care {
 		store := file.Store{Free: free}
 		members = append(members, Member{Node: dc.NodeID(i + 1), Up: true, Store: store, HasStore: true})
 	}
-	c := newCare(CareConfig{Stores: allThere{}}, m, slog.New(slog.DiscardHandler))
+	c := New(Config{Stores: allThere{}}, m, nil, slog.New(slog.DiscardHandler))
 	if err := c.look(t.Context(), func(context.Context) ([]Member, error) { return members, nil }); err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -69,9 +69,9 @@ func BenchmarkRound(b *testing.B) {
 		}
 		do(&command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
 	}
-	c := newCare(CareConfig{Stores: allThere{}, Members: func(context.Context) ([]Member, error) {
+	c := New(Config{Stores: allThere{}, Members: func(context.Context) ([]Member, error) {
 		return []Member{{Node: 1, Up: true}, {Node: 2, Up: true}, {Node: 3, Up: true}, {Node: 4, Up: true}}, nil
-	}}, m, slog.New(slog.DiscardHandler))
+	}}, m, nil, slog.New(slog.DiscardHandler))
 	if err := c.look(b.Context(), c.cfg.Members); err != nil {
 		b.Fatal(err)
 	}

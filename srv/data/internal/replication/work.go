@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 )
 
 // takeNoted looks at blocks that were reported, and queues what they need.
-func (c *care) takeNoted(ctx context.Context) bool {
+func (c *Manager) takeNoted(ctx context.Context) bool {
 	c.mu.Lock()
 	if len(c.noted) == 0 {
 		c.mu.Unlock()
@@ -68,7 +68,7 @@ func (c *care) takeNoted(ctx context.Context) bool {
 	return true
 }
 
-func (c *care) foundBad(id file.BlockID, n dc.NodeID) {
+func (c *Manager) foundBad(id file.BlockID, n dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.bad) < maxNoted {
@@ -90,7 +90,7 @@ const (
 const maxExcluded = 3
 
 // do has one node fetch blocks and then names it in their rows.
-func (c *care) do(ctx context.Context, b *batch) {
+func (c *Manager) do(ctx context.Context, b *batch) {
 	outcomes := make([]outcome, len(b.tasks))
 	until := c.r.Clock() + file.RelocateWithin.Milliseconds()
 	var failed int
@@ -133,7 +133,7 @@ func (c *care) do(ctx context.Context, b *batch) {
 }
 
 // confirm selects the tasks of a batch that still apply, since a block can wait in the queue for long.
-func (c *care) confirm(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
+func (c *Manager) confirm(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
 	if slices.ContainsFunc(b.tasks, func(t task) bool { return t.now != nil }) {
 		if err := c.cfg.Allowed(); err != nil { // before anything is copied in vain
 			return nil, err
@@ -162,7 +162,7 @@ func (c *care) confirm(ctx context.Context, b *batch, outcomes []outcome) (live 
 }
 
 // confirmDrops plans again, from what the holders say now: no copy is given up because of an old answer.
-func (c *care) confirmDrops(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
+func (c *Manager) confirmDrops(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
 	ids := make([]file.BlockID, len(b.tasks))
 	for i, t := range b.tasks {
 		ids[i] = t.block
@@ -183,7 +183,7 @@ func (c *care) confirmDrops(ctx context.Context, b *batch, outcomes []outcome) (
 }
 
 // fetch has the target fetch the blocks of some tasks, and selects those that are on its disk then.
-func (c *care) fetch(ctx context.Context, b *batch, which []int, outcomes []outcome) (fetched []int, err error) {
+func (c *Manager) fetch(ctx context.Context, b *batch, which []int, outcomes []outcome) (fetched []int, err error) {
 	blocks := make([]file.Fetch, len(which))
 	for at, i := range which {
 		t := b.tasks[i]
@@ -214,7 +214,7 @@ func (c *care) fetch(ctx context.Context, b *batch, which []int, outcomes []outc
 }
 
 // finishLocked frees the nodes of a batch and sees to what each of its blocks needs next.
-func (c *care) finishLocked(b *batch, outcomes []outcome, failed int) {
+func (c *Manager) finishLocked(b *batch, outcomes []outcome, failed int) {
 	c.batches--
 	if b.target != 0 {
 		c.nodes[b.source].send.batches--
@@ -257,7 +257,7 @@ func (c *care) finishLocked(b *batch, outcomes []outcome, failed int) {
 }
 
 // held notes who should hold a block now. c.mu must be held.
-func (c *care) held(t task) {
+func (c *Manager) held(t task) {
 	if t.now == nil {
 		return
 	}
@@ -276,11 +276,13 @@ func (c *care) held(t task) {
 	}
 }
 
-func (c *care) relocate(ctx context.Context, m *command.DataRelocate) (*command.DataResult, error) {
+func (c *Manager) relocate(ctx context.Context, m *command.DataRelocate) (*command.DataResult, error) {
 	if err := c.cfg.Allowed(); err != nil {
 		return nil, err
 	}
-	return propose(ctx, c.r, c.r.NewID(), &command.DataCommand{Version: data.FirstVersion, Op: &command.DataCommand_Relocate{Relocate: m}})
+	return c.propose(ctx, &command.DataCommand{
+		Version: data.FirstVersion, Op: &command.DataCommand_Relocate{Relocate: m},
+	})
 }
 
 func numbers(nodes []dc.NodeID) []uint64 {
@@ -292,7 +294,7 @@ func numbers(nodes []dc.NodeID) []uint64 {
 }
 
 // tally counts what came of tasks. c.mu must be held.
-func (c *care) tally(done []task, failed int) {
+func (c *Manager) tally(done []task, failed int) {
 	s := &c.status
 	s.failed += uint64(failed)
 	for _, t := range done {

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -24,7 +24,7 @@ const (
 
 // balance queues blocks of the fullest node for the emptiest. It goes by what the rows say, kept up to date move by move: what the stores say lags behind, and less
 // than that would have moved. It tells whether there is something to do.
-func (c *care) balance(ctx context.Context) bool {
+func (c *Manager) balance(ctx context.Context) bool {
 	c.mu.Lock()
 	full, empty, mean, ok := c.extremes()
 	spread, began := c.share(full)-c.share(empty), c.balancing.Load()
@@ -57,7 +57,7 @@ func (c *care) balance(ctx context.Context) bool {
 }
 
 // queueShifts queues blocks of up to left bytes in all to move from one node to another, and tells how many.
-func (c *care) queueShifts(ctx context.Context, from, to dc.NodeID, left int64) (queued int, err error) {
+func (c *Manager) queueShifts(ctx context.Context, from, to dc.NodeID, left int64) (queued int, err error) {
 	for range balancePages {
 		ids, _ := c.index.list(from, c.balanceAt, scanPage)
 		var page []held
@@ -90,7 +90,7 @@ func (c *care) queueShifts(ctx context.Context, from, to dc.NodeID, left int64) 
 }
 
 // share is how much of what a node can hold is taken by blocks that it should hold, from 0 to 1. c.mu must be held.
-func (c *care) share(n dc.NodeID) float64 {
+func (c *Manager) share(n dc.NodeID) float64 {
 	s := c.nodes[n]
 	if s == nil || s.Used+s.Free <= 0 {
 		return 1
@@ -98,10 +98,10 @@ func (c *care) share(n dc.NodeID) float64 {
 	return float64(c.holds[n]) * c.parts() / float64(s.Used+s.Free)
 }
 
-func (c *care) parts() float64 { return float64(max(c.groups.Load(), 1)) }
+func (c *Manager) parts() float64 { return float64(max(c.groups.Load(), 1)) }
 
 // extremes finds the fullest and the emptiest node of those that are open, and the mean share of all.
-func (c *care) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
+func (c *Manager) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
 	n := 0
 	for id, m := range c.members {
 		if s := c.nodes[id]; !m.open() || s == nil || !s.known {
@@ -120,7 +120,7 @@ func (c *care) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
 }
 
 // shift plans the move of a whole block's copy from one node to another, if that makes nothing worse.
-func (c *care) shift(h held, from, to dc.NodeID) (task, bool) {
+func (c *Manager) shift(h held, from, to dc.NodeID) (task, bool) {
 	i := slices.Index(h.Nodes, from)
 	if i < 0 || slices.Contains(h.Nodes, to) || len(h.up) != len(h.Nodes) || !c.accepts(h, to, time.Now()) {
 		return task{}, false

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"cmp"
@@ -40,7 +40,7 @@ type nodeState struct {
 }
 
 // watch follows the members until ctx ends. It closes listed when it first knows them.
-func (c *care) watch(ctx context.Context, listed chan<- struct{}) {
+func (c *Manager) watch(ctx context.Context, listed chan<- struct{}) {
 	changes := c.cfg.Members
 	if c.cfg.Watch != nil {
 		changes = c.cfg.Watch()
@@ -59,7 +59,7 @@ func (c *care) watch(ctx context.Context, listed chan<- struct{}) {
 }
 
 // look takes in what has changed among the members. Queued work stays: it is planned only when it starts.
-func (c *care) look(ctx context.Context, changes func(context.Context) ([]Member, error)) error {
+func (c *Manager) look(ctx context.Context, changes func(context.Context) ([]Member, error)) error {
 	attempt, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 	reported, err := changes(attempt)
@@ -107,7 +107,7 @@ func (c *care) look(ctx context.Context, changes func(context.Context) ([]Member
 }
 
 // pollStores asks the nodes whose heartbeats do not report their stores.
-func (c *care) pollStores(ctx context.Context) []Member {
+func (c *Manager) pollStores(ctx context.Context) []Member {
 	answers := make([]Member, len(c.polled))
 	var all errgroup.Group
 	all.SetLimit(maxAsking)
@@ -122,7 +122,7 @@ func (c *care) pollStores(ctx context.Context) []Member {
 	return answers
 }
 
-func (c *care) setStoreLocked(n dc.NodeID, store file.Store, known bool) {
+func (c *Manager) setStoreLocked(n dc.NodeID, store file.Store, known bool) {
 	was := c.usableLocked(n)
 	c.nodes[n].Store, c.nodes[n].known = store, known
 	if now := c.usableLocked(n); now != was {
@@ -134,13 +134,13 @@ func (c *care) setStoreLocked(n dc.NodeID, store file.Store, known bool) {
 }
 
 // usableLocked tells whether a node is known to have room for any block, apart from what is on the way to it. It
-// agrees with [care.room], so a node that has been too full for a block makes a scan due when it has room again.
-func (c *care) usableLocked(n dc.NodeID) bool {
+// agrees with [Manager.room], so a node that has been too full for a block makes a scan due when it has room again.
+func (c *Manager) usableLocked(n dc.NodeID) bool {
 	s := c.nodes[n]
-	return s.known && s.Free > 2*dc.MaxBlockBytes
+	return s.known && s.Free > fullBelowBytes
 }
 
-func (c *care) setMembersLocked(changed []Member) {
+func (c *Manager) setMembersLocked(changed []Member) {
 	v := &memberView{members: make(map[dc.NodeID]Member, max(len(c.members), len(changed)))}
 	maps.Copy(v.members, c.members)
 	for _, m := range changed {
@@ -264,7 +264,7 @@ func (l *targetList) node(t tier, i int) dc.NodeID {
 // target chooses a node to hold a block beside others, none of except. It takes the nodes with room that share least
 // with the others. Of those it prefers one that the block can join a batch for, then the emptier of two that are not
 // busy. Its cost does not grow with the number of nodes. c.mu must be held.
-func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
+func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 	now := time.Now()
 	fits := func(n dc.NodeID) bool {
 		return !slices.Contains(except, n) && c.accepts(h, n, now)
@@ -306,7 +306,7 @@ func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 }
 
 // accepts tells whether a node can be given a copy of a block. c.mu must be held.
-func (c *care) accepts(h held, n dc.NodeID, now time.Time) bool {
+func (c *Manager) accepts(h held, n dc.NodeID, now time.Time) bool {
 	return c.members[n].open() && c.room(n, h.Bytes) && !slices.Contains(h.excluded, n) &&
 		!now.Before(c.nodes[n].avoidUntil)
 }

@@ -1,6 +1,7 @@
-package data
+package replication
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"testing"
@@ -44,8 +45,9 @@ func TestTheIndexKeepsChangesMadeWhileItIsBuilt(t *testing.T) {
 	defer m.Close()
 	do := func(c *command.DataCommand) *command.DataResult {
 		c.Version, c.Caller = data.Version, &command.DataCaller{}
-		res, err := propose(t.Context(), m, m.NewID(), c)
-		if err != nil {
+		out, err := m.Propose(t.Context(), m.NewID(), command.Append(nil, c))
+		res := &command.DataResult{}
+		if err = cmp.Or(err, command.Unmarshal(out, res)); err != nil {
 			t.Fatal(err)
 		}
 		return res
@@ -87,7 +89,7 @@ func TestTheIndexKeepsChangesMadeWhileItIsBuilt(t *testing.T) {
 }
 
 func TestGroupsShareTheRateOfANode(t *testing.T) {
-	c := &care{cfg: CareConfig{Rate: 1000}}
+	c := &Manager{cfg: Config{Rate: 1000}}
 	for groups, want := range map[uint32]int64{0: 1000, 1: 1000, 8: 125} {
 		if c.groups.Store(groups); c.nodeRate() != want {
 			t.Errorf("with %d groups each has %d, want %d", groups, c.nodeRate(), want)

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"context"
@@ -36,7 +36,7 @@ func (b *budget) spend(now time.Time, bytes int, perSecond int64) {
 
 // nodeRate is this group's part of what a node may send, and receive, in a second; 0 is no limit. Groups do not
 // know of each other's copies, so each takes an equal part.
-func (c *care) nodeRate() int64 {
+func (c *Manager) nodeRate() int64 {
 	if c.cfg.Rate < 0 {
 		return 0
 	}
@@ -75,7 +75,7 @@ type batch struct {
 }
 
 // enqueue queues a block if it needs something that can be done now. c.mu must be held.
-func (c *care) enqueue(h held) {
+func (c *Manager) enqueue(h held) {
 	old := c.entries[h.Block]
 	if old != nil && old.running {
 		leaving := slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return c.members[n].leaving() })
@@ -105,7 +105,7 @@ func (c *care) enqueue(h held) {
 }
 
 // planNow plans for a block with the members as they are now. c.mu must be held.
-func (c *care) planNow(h held) (task, bool) {
+func (c *Manager) planNow(h held) (task, bool) {
 	down := func(n dc.NodeID) bool { return !c.members[n].Up || c.members[n].Removed }
 	if slices.ContainsFunc(h.up, down) {
 		h.up = slices.DeleteFunc(slices.Clone(h.up), down)
@@ -118,7 +118,7 @@ func (c *care) planNow(h held) (task, bool) {
 
 // postponeLocked has a block that nothing can be done for tried again, if it needs work and the obstacle may pass
 // without a scan: no holder has answered, or the nodes that could take it are avoided for now.
-func (c *care) postponeLocked(h held) {
+func (c *Manager) postponeLocked(h held) {
 	if h.deleted || h.shiftTo != 0 {
 		return
 	}
@@ -132,7 +132,7 @@ func (c *care) postponeLocked(h held) {
 	}
 }
 
-func (c *care) pushLocked(e *entry, t task) {
+func (c *Manager) pushLocked(e *entry, t task) {
 	var source dc.NodeID
 	if t.target != 0 {
 		source = t.from[rand.IntN(len(t.from))]
@@ -156,7 +156,7 @@ func (c *care) pushLocked(e *entry, t task) {
 	wake(c.wakeWorker)
 }
 
-func (c *care) dequeueLocked(e *entry) {
+func (c *Manager) dequeueLocked(e *entry) {
 	q := &c.queue[e.class]
 	q.blocks, q.bytes = q.blocks-1, q.bytes-int64(e.Bytes)
 	delete(c.entries, e.Block)
@@ -166,7 +166,7 @@ func (c *care) dequeueLocked(e *entry) {
 }
 
 // work starts batches as nodes become ready for them, until ctx ends. No batch waits for another.
-func (c *care) work(ctx context.Context) {
+func (c *Manager) work(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for ctx.Err() == nil {
@@ -193,7 +193,7 @@ func (c *care) work(ctx context.Context) {
 
 // dispatchLocked gives each lane a turn, the most urgent class first, and tells whether entries are left waiting.
 // A node that a class waits for is not used for a less urgent one.
-func (c *care) dispatchLocked(now time.Time) (batches []*batch, waiting bool) {
+func (c *Manager) dispatchLocked(now time.Time) (batches []*batch, waiting bool) {
 	reserved := map[dc.NodeID]bool{}
 	for class := range c.queue {
 		q := &c.queue[class]
@@ -220,7 +220,7 @@ func (c *care) dispatchLocked(now time.Time) (batches []*batch, waiting bool) {
 
 // takeLocked makes batches of the first entries of a lane, together what the rate allows in a second and one block at
 // least. If it stops at a busy target, it names that.
-func (c *care) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool) (batches []*batch, busy dc.NodeID) {
+func (c *Manager) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool) (batches []*batch, busy dc.NodeID) {
 	source := c.nodes[l.source]
 	if source != nil && c.members[l.source].Up && (reserved[l.source] || !source.send.ready(now)) {
 		return nil, 0
@@ -260,7 +260,7 @@ func (c *care) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool) (
 }
 
 // replanLocked plans an entry at the head of a lane. If it no longer belongs there, it is queued elsewhere or dropped.
-func (c *care) replanLocked(e *entry, source dc.NodeID, batched []dc.NodeID) (task, bool) {
+func (c *Manager) replanLocked(e *entry, source dc.NodeID, batched []dc.NodeID) (task, bool) {
 	if c.entries[e.Block] != e {
 		return task{}, false
 	}
@@ -275,7 +275,7 @@ func (c *care) replanLocked(e *entry, source dc.NodeID, batched []dc.NodeID) (ta
 	return task{}, false
 }
 
-func (c *care) openBatchLocked(source, target dc.NodeID, now time.Time) *batch {
+func (c *Manager) openBatchLocked(source, target dc.NodeID, now time.Time) *batch {
 	if s := &c.status; c.batches == 0 && now.Sub(s.busyAt) > rateOver {
 		s.recent, s.recentAt, s.busyFrom = [2]uint64{}, now, now
 	}
@@ -287,7 +287,7 @@ func (c *care) openBatchLocked(source, target dc.NodeID, now time.Time) *batch {
 	return &batch{source: source, target: target}
 }
 
-func (c *care) startLocked(b *batch, e *entry, t task, now time.Time) {
+func (c *Manager) startLocked(b *batch, e *entry, t task, now time.Time) {
 	c.dequeueLocked(e)
 	e.running, c.entries[e.Block] = true, e
 	c.queue[e.class].running++
@@ -299,4 +299,19 @@ func (c *care) startLocked(b *batch, e *entry, t task, now time.Time) {
 		c.nodes[b.target].receive.spend(now, t.bytes, c.nodeRate())
 	}
 	b.tasks = append(b.tasks, t)
+}
+
+// Hurry queues blocks before all others of their class.
+func (c *Manager) Hurry(ctx context.Context, ids []file.BlockID) {
+	members := c.view.Load().members
+	if members == nil {
+		return
+	}
+	page, _ := c.inspect(ctx, members, ids) // the caller asks again
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, h := range page {
+		h.awaited = true
+		c.enqueue(h)
+	}
 }

@@ -1,4 +1,4 @@
-package data
+package replication
 
 import (
 	"cmp"
@@ -36,7 +36,7 @@ func (s *counts) byCopies(staying int) []*dcpb.DataCopies {
 }
 
 // hearWanted has a block looked at whose number of copies may be wrong.
-func (c *care) hearWanted(w data.CopiesWanted) {
+func (c *Manager) hearWanted(w data.CopiesWanted) {
 	if w.New && w.Has < w.Wanted && w.Has >= c.view.Load().open { // no other node could take one
 		return
 	}
@@ -48,10 +48,10 @@ func (c *care) hearWanted(w data.CopiesWanted) {
 }
 
 // recountSoonLocked brings status up to date, with scans that take at most a hundredth of the time.
-func (c *care) recountSoonLocked() { c.dueAfterLocked(max(c.cfg.Every/2, 100*c.status.countTook)) }
+func (c *Manager) recountSoonLocked() { c.dueAfterLocked(max(c.cfg.Every/2, 100*c.status.countTook)) }
 
 // withoutSurplus gives a block's nodes without those of keep that are not needed.
-func (c *care) withoutSurplus(h held, keep []dc.NodeID) []dc.NodeID {
+func (c *Manager) withoutSurplus(h held, keep []dc.NodeID) []dc.NodeID {
 	nodes := h.Nodes
 	for len(keep) > h.Layout.Replicas() {
 		n := c.worst(keep)
@@ -62,7 +62,7 @@ func (c *care) withoutSurplus(h held, keep []dc.NodeID) []dc.NodeID {
 
 // shrink has t give up all copies but those on nodes. If fewer than the default are to remain, one of them fetches the
 // block first. That makes it read and sync its copy, and replace a damaged one while there are others.
-func (c *care) shrink(t task, h held, nodes []dc.NodeID) task {
+func (c *Manager) shrink(t task, h held, nodes []dc.NodeID) task {
 	t.class, t.now = classSurplus, nodes
 	if !h.Layout.Reduced() {
 		return t
