@@ -165,8 +165,8 @@ func (s *Service) checkTxn(_ context.Context, c *guard.Call, r *dcpb.LockTxnRequ
 	return err
 }
 
-// checkBatch empties the changes that are refused, as blankRefused does. A batch lacks the keys of rows, so their locks
-// are taken alone.
+// checkBatch empties the changes that are refused, as authorizeBatch does. A batch lacks the keys of rows, so their
+// locks are taken alone.
 func (s *Service) checkBatch(_ context.Context, c *guard.Call, r *dcpb.LockBatchRequest) error {
 	r.Batch = &command.LockBatch{Changes: slices.Clone(r.Batch.GetChanges())}
 	for i, x := range r.Batch.Changes {
