@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
-	"missingos/srv/internal/lease"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
 )
