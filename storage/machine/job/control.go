@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/storage/machine/internal/codec"
 )
 
 const opControl = "job.control"
@@ -190,7 +191,7 @@ func (s *step) configure(change *work.Settings) error {
 	if len(all.Quotas) > dc.MaxJobQuotas {
 		return dc.Errorf(dc.NoSpace, "job.configure", "", "more than %d users would have quotas (MaxJobQuotas)", dc.MaxJobQuotas)
 	}
-	s.Set(key(rowSettings), encode(all))
+	s.Set(key(rowSettings), codec.Encode(all))
 	s.change.Settings, s.change.Litter = all, true
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/storage"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -78,16 +79,6 @@ func load[T any, P record[T]](r storage.Reader, k []byte) P {
 
 func decode[T any, P record[T]](value []byte) P {
 	m := P(new(T))
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic("job: record does not decode: " + err.Error())
-	}
+	codec.Decode(value, m)
 	return m
-}
-
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("job: record does not encode: " + err.Error())
-	}
-	return b
 }

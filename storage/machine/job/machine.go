@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/machine/job/legacy"
 )
 
@@ -38,7 +39,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		return nil, err
 	}
 	s.write()
-	return encode(&s.result), nil
+	return codec.Encode(&s.result), nil
 }
 
 func (s *step) run(c *command.JobsCommand) error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"missingos/srv/dc/work"
+	"missingos/storage/machine/internal/codec"
 )
 
 const (
@@ -47,7 +48,7 @@ func (s *step) expire(nodes []*work.Node) {
 func (s *step) putNode(n *work.Node) {
 	room := s.room(n.Id)
 	room.Open, room.LostThrough = n.Live && !n.Draining, n.LostThrough
-	s.Set(key(rowNode, n.Id), encode(n))
+	s.Set(key(rowNode, n.Id), codec.Encode(n))
 	s.change.Nodes = append(s.change.Nodes, n)
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"missingos/srv/dc/work"
+	"missingos/storage/machine/internal/codec"
 )
 
 // What differs for a map/reduce job (docs/design/mapreduce.md). Such a job has only one version.
@@ -53,7 +54,7 @@ func (j *openJob) expand(o *work.Outcome) {
 	for _, near := range o.Near[:min(len(o.Near), int(o.Splits), work.MaxLocatedSplits)] {
 		v.Near = append(v.Near, &work.Version_Near{Nodes: near.Nodes[:min(len(near.Nodes), work.MaxSplitNodes)]})
 	}
-	j.s.Set(key(rowVersion, j.Id, uint64(j.Version)), encode(v))
+	j.s.Set(key(rowVersion, j.Id, uint64(j.Version)), codec.Encode(v))
 	j.s.change.Versions = append(j.s.change.Versions, v)
 }
 

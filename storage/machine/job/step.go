@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc/work"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // A step is one command being applied. It decodes jobs, pages and rooms once, and writes them at its end.
@@ -119,14 +120,14 @@ func (s *step) write() {
 	for _, j := range s.order {
 		j.writeEvents()
 		j.writeTasks()
-		s.Set(key(rowJob, j.Id), encode(j.Job))
+		s.Set(key(rowJob, j.Id), codec.Encode(j.Job))
 		s.change.Jobs = append(s.change.Jobs, j.Job)
 	}
 	for _, node := range slices.Sorted(maps.Keys(s.rooms)) {
-		s.Set(key(rowRoom, node), encode(s.rooms[node]))
+		s.Set(key(rowRoom, node), codec.Encode(s.rooms[node]))
 	}
 	s.state.Revision++
-	s.Set(key(rowState), encode(s.state))
+	s.Set(key(rowState), codec.Encode(s.state))
 	change := s.change
 	change.Revision = s.state.Revision
 	s.Emit(&change)
@@ -137,7 +138,9 @@ func (j *openJob) writeEvents() {
 		return
 	}
 	j.Events++
-	j.s.Set(key(rowEvents, j.Id, j.Events), encode(&work.Events{Number: j.Events, AtMs: j.s.Clock(), Events: j.news}))
+	j.s.Set(key(rowEvents, j.Id, j.Events), codec.Encode(&work.Events{
+		Number: j.Events, AtMs: j.s.Clock(), Events: j.news,
+	}))
 	if j.news = nil; j.Events > dc.MaxJobEvents {
 		j.s.Delete(key(rowEvents, j.Id, j.Events-dc.MaxJobEvents))
 	}
@@ -157,7 +160,7 @@ func (j *openJob) writeTasks() {
 			}
 		}
 		if len(changed.Tasks) > before {
-			j.s.Set(key(rowPage, j.Id, uint64(number)), encode(row))
+			j.s.Set(key(rowPage, j.Id, uint64(number)), codec.Encode(row))
 		}
 	}
 	if len(changed.Tasks) > 0 {

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dc/work"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -179,8 +180,8 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 	} else {
 		s.change.Versions = append(s.change.Versions, Spec(s, j.Id, shape.Effective))
 	}
-	s.Set(key(rowVersion, j.Id, uint64(j.Version)), encode(v))
-	s.Set(key(rowShape, j.Id, uint64(j.Version)), encode(shape))
+	s.Set(key(rowVersion, j.Id, uint64(j.Version)), codec.Encode(v))
+	s.Set(key(rowShape, j.Id, uint64(j.Version)), codec.Encode(shape))
 	s.change.Versions = append(s.change.Versions, v)
 	j.tell(what, fmt.Sprintf("version %d", j.Version))
 	if shape.Effective != j.Effective {

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // AuthRow tells whether a row holds the policy, a user, a group or a secret. Logins are not among them.
@@ -19,20 +20,20 @@ func userGroupKey(name string) []byte { return append([]byte{rowUserGroup}, name
 // Auth reads the mode and the policy. The record is empty if they were never set.
 func Auth(r storage.Reader) *command.MetaAuth {
 	a := &command.MetaAuth{}
-	load(r, []byte{rowAuth}, a)
+	codec.Load(r, []byte{rowAuth}, a)
 	return a
 }
 
 // PutAuth stores the mode and the policy as they are given.
 func PutAuth(tx storage.Tx, a *command.MetaAuth) {
-	tx.Set([]byte{rowAuth}, encode(a))
+	tx.Set([]byte{rowAuth}, codec.Encode(a))
 	tx.Emit(a)
 }
 
 // User reads one user.
 func User(r storage.Reader, name string) (*command.MetaUser, bool) {
 	u := &command.MetaUser{}
-	return u, load(r, userKey(name), u)
+	return u, codec.Load(r, userKey(name), u)
 }
 
 // Users yields the users in name order, strictly after a name ("" for the start).
@@ -40,7 +41,7 @@ func Users(r storage.Reader, after string) iter.Seq[*command.MetaUser] {
 	return func(yield func(*command.MetaUser) bool) {
 		for _, value := range r.Scan(rowsAfter(userKey(after))) {
 			u := &command.MetaUser{}
-			if decode(value, u); !yield(u) {
+			if codec.Decode(value, u); !yield(u) {
 				return
 			}
 		}
@@ -50,7 +51,7 @@ func Users(r storage.Reader, after string) iter.Seq[*command.MetaUser] {
 // UserGroup reads one group of users.
 func UserGroup(r storage.Reader, name string) (*command.MetaUserGroup, bool) {
 	g := &command.MetaUserGroup{}
-	return g, load(r, userGroupKey(name), g)
+	return g, codec.Load(r, userGroupKey(name), g)
 }
 
 // UserGroups yields the groups of users in name order, strictly after a name ("" for the start).
@@ -58,7 +59,7 @@ func UserGroups(r storage.Reader, after string) iter.Seq[*command.MetaUserGroup]
 	return func(yield func(*command.MetaUserGroup) bool) {
 		for _, value := range r.Scan(rowsAfter(userGroupKey(after))) {
 			g := &command.MetaUserGroup{}
-			if decode(value, g); !yield(g) {
+			if codec.Decode(value, g); !yield(g) {
 				return
 			}
 		}
@@ -79,13 +80,13 @@ func changeAuth(tx storage.Tx, op *command.MetaChangeAuth) (*command.MetaResult,
 		return nil, dc.Errorf(dc.Conflict, "", "", "users or policy were changed at the same time; try again")
 	}
 	for _, u := range op.PutUsers {
-		tx.Set(userKey(u.Name), encode(u))
+		tx.Set(userKey(u.Name), codec.Encode(u))
 	}
 	for _, name := range op.DeleteUsers {
 		tx.Delete(userKey(name))
 	}
 	for _, g := range op.PutGroups {
-		tx.Set(userGroupKey(g.Name), encode(g))
+		tx.Set(userGroupKey(g.Name), codec.Encode(g))
 	}
 	for _, name := range op.DeleteGroups {
 		tx.Delete(userGroupKey(name))

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Rotating tells whether the authority is being replaced.
@@ -57,7 +58,7 @@ func beginRotation(tx storage.Tx) (*command.MetaResult, error) {
 	// A recovery or an old copy may have taken this state back to before epochs that nodes have seen. The time is above
 	// those too.
 	c.Authority.Epoch = max(c.Authority.Epoch+1, uint64(max(tx.Clock(), 0)))
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	return &command.MetaResult{}, nil
 }
 
@@ -79,6 +80,6 @@ func advanceRotation(tx storage.Tx, op *command.MetaAdvanceRotation) (*command.M
 	default:
 		a.Phase, a.Rotations = command.MetaAuthority_PHASE_UNSPECIFIED, a.Rotations+1
 	}
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	return &command.MetaResult{}, nil
 }

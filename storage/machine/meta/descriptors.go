@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -40,8 +41,8 @@ func createDescriptor(tx storage.Tx, op *command.MetaCreateDescriptor) (*command
 	d := &command.MetaDescriptor{
 		Kind: op.Kind, Name: op.Name, Id: c.LastDescriptor, Group: home.Id, CreatedMs: tx.Clock(), Uid: op.Uid, Gid: op.Gid, Mode: op.Mode,
 	}
-	tx.Set(clusterKey, encode(c))
-	tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+	tx.Set(clusterKey, codec.Encode(c))
+	tx.Set(descriptorKey(d.Kind, d.Id), codec.Encode(d))
 	tx.Set(nameKey(d.Kind, d.Name), tuple.AppendUint(nil, d.Id))
 	return &command.MetaResult{Descriptor_: d}, nil
 }
@@ -70,7 +71,7 @@ func setPerm(tx storage.Tx, op *command.MetaSetPerm) (*command.MetaResult, error
 		return nil, dc.Wrap(err, "setattr "+op.Kind, d.Name)
 	}
 	d.Uid, d.Gid, d.Mode = perm.UID, perm.GID, perm.Mode
-	tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+	tx.Set(descriptorKey(d.Kind, d.Id), codec.Encode(d))
 	return &command.MetaResult{Descriptor_: d}, nil
 }
 
@@ -83,7 +84,7 @@ func markDropping(tx storage.Tx, op *command.MetaMarkDropping) (*command.MetaRes
 	}
 	d.Dropping = true
 	tx.Delete(nameKey(d.Kind, d.Name))
-	tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+	tx.Set(descriptorKey(d.Kind, d.Id), codec.Encode(d))
 	return &command.MetaResult{Descriptor_: d}, nil
 }
 

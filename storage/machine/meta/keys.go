@@ -1,8 +1,6 @@
 package meta
 
 import (
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/tuple"
@@ -49,27 +47,3 @@ func descriptorKey(kind string, id uint64) []byte {
 }
 
 func prefix(p []byte) storage.Span { return storage.Span{Start: p, End: tuple.PrefixEnd(p)} }
-
-// load reads the record at key into m; false if there is none.
-func load(r storage.Reader, key []byte, m proto.Message) bool {
-	value, ok := r.Get(key)
-	if ok {
-		decode(value, m)
-	}
-	return ok
-}
-
-func decode(value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic("meta: record does not decode: " + err.Error())
-	}
-}
-
-// encode is the same on every replica, also of messages with maps.
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("meta: encode: " + err.Error())
-	}
-	return b
-}

@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -32,7 +33,7 @@ func loginKey(node uint64, uid uint32) []byte {
 // Login reads the record of a local uid on a node. It may have ended or expired.
 func Login(r storage.Reader, node dc.NodeID, uid uint32) (*command.MetaLogin, bool) {
 	l := &command.MetaLogin{}
-	return l, load(r, loginKey(uint64(node), uid), l)
+	return l, codec.Load(r, loginKey(uint64(node), uid), l)
 }
 
 // Logins yields the records of a node, or of all nodes for 0, also those that have ended or expired.
@@ -44,7 +45,7 @@ func Logins(r storage.Reader, node dc.NodeID) iter.Seq[*command.MetaLogin] {
 	return func(yield func(*command.MetaLogin) bool) {
 		for _, value := range r.Scan(prefix(start)) {
 			l := &command.MetaLogin{}
-			if decode(value, l); !yield(l) {
+			if codec.Decode(value, l); !yield(l) {
 				return
 			}
 		}
@@ -94,6 +95,6 @@ func logout(tx storage.Tx, op *command.MetaLogin) *command.MetaResult {
 }
 
 func putLogin(tx storage.Tx, l *command.MetaLogin) {
-	tx.Set(loginKey(l.Node, l.LocalUid), encode(l))
+	tx.Set(loginKey(l.Node, l.LocalUid), codec.Encode(l))
 	tx.Emit(l)
 }

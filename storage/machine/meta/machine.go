@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Version is the version of the commands that this machine understands.
@@ -34,7 +35,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encode(res), nil
+	return codec.Encode(res), nil
 }
 
 func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
@@ -114,7 +115,7 @@ func initCluster(tx storage.Tx, op *command.MetaInit) (*command.MetaResult, erro
 		}
 		putGroup(tx, g)
 	}
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	return &command.MetaResult{Node: n}, nil
 }
 
@@ -132,19 +133,19 @@ func addGroup(tx storage.Tx, g *command.MetaGroup) (*command.MetaResult, error) 
 	c.LastGroup++
 	g.Id = c.LastGroup
 	putGroup(tx, g)
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	return &command.MetaResult{Group: g}, nil
 }
 
 func putNode(tx storage.Tx, n *command.MetaNode) {
 	n.Record = uint64(tx.Index())
-	tx.Set(nodeKey(dc.NodeID(n.Id)), encode(n))
+	tx.Set(nodeKey(dc.NodeID(n.Id)), codec.Encode(n))
 	tx.Emit(n)
 }
 
 func putGroup(tx storage.Tx, g *command.MetaGroup) {
 	g.Version = uint64(tx.Index())
-	tx.Set(groupKey(dc.GroupID(g.Id)), encode(g))
+	tx.Set(groupKey(dc.GroupID(g.Id)), codec.Encode(g))
 	tx.Emit(g)
 }
 

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/storagetest"
 )
 
@@ -24,7 +25,7 @@ type state struct {
 func (s state) try(op *command.MetaCommand) (*command.MetaResult, error) {
 	s.t.Helper()
 	op.Version = Version
-	body, err := s.Apply(encode(op))
+	body, err := s.Apply(codec.Encode(op))
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // maxTokens bounds the join tokens stored at a time.
@@ -30,7 +31,7 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	var expired [][]byte
 	for key, value := range tx.Scan(prefix([]byte{rowToken})) {
 		var t command.MetaToken
-		if decode(value, &t); t.ExpiresMs <= tx.Clock() {
+		if codec.Decode(value, &t); t.ExpiresMs <= tx.Clock() {
 			expired = append(expired, bytes.Clone(key))
 		}
 		if len(expired) == sweepTokens {
@@ -44,8 +45,8 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 		tx.Delete(key)
 	}
 	c.Tokens = c.Tokens - uint32(len(expired)) + 1
-	tx.Set(clusterKey, encode(c))
-	tx.Set(tokenKey(op.Hash), encode(&command.MetaToken{
+	tx.Set(clusterKey, codec.Encode(c))
+	tx.Set(tokenKey(op.Hash), codec.Encode(&command.MetaToken{
 		ExpiresMs: op.ExpiresMs, Uses: op.Uses, Worker: op.Worker, Labels: op.Labels,
 	}))
 	return &command.MetaResult{}, nil
@@ -73,7 +74,7 @@ func admit(tx storage.Tx, op *command.MetaAdmit) (*command.MetaResult, error) {
 		Worker: t.Worker, Labels: t.Labels,
 	}
 	spendToken(tx, c, t, op)
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	putNode(tx, n)
 	return &command.MetaResult{Node: n}, nil
 }

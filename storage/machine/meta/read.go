@@ -6,19 +6,20 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
 // Cluster reads the totals; false before the cluster is made.
 func Cluster(r storage.Reader) (*command.MetaCluster, bool) {
 	c := &command.MetaCluster{}
-	return c, load(r, clusterKey, c)
+	return c, codec.Load(r, clusterKey, c)
 }
 
 // Node reads one node.
 func Node(r storage.Reader, id dc.NodeID) (*command.MetaNode, bool) {
 	n := &command.MetaNode{}
-	return n, load(r, nodeKey(id), n)
+	return n, codec.Load(r, nodeKey(id), n)
 }
 
 // Nodes yields all nodes by id, removed ones included.
@@ -26,7 +27,7 @@ func Nodes(r storage.Reader) iter.Seq[*command.MetaNode] {
 	return func(yield func(*command.MetaNode) bool) {
 		for _, value := range r.Scan(prefix([]byte{rowNode})) {
 			n := &command.MetaNode{}
-			if decode(value, n); !yield(n) {
+			if codec.Decode(value, n); !yield(n) {
 				return
 			}
 		}
@@ -36,7 +37,7 @@ func Nodes(r storage.Reader) iter.Seq[*command.MetaNode] {
 // Group reads one group.
 func Group(r storage.Reader, id dc.GroupID) (*command.MetaGroup, bool) {
 	g := &command.MetaGroup{}
-	return g, load(r, groupKey(id), g)
+	return g, codec.Load(r, groupKey(id), g)
 }
 
 // Groups yields all groups by id.
@@ -44,7 +45,7 @@ func Groups(r storage.Reader) iter.Seq[*command.MetaGroup] {
 	return func(yield func(*command.MetaGroup) bool) {
 		for _, value := range r.Scan(prefix([]byte{rowGroup})) {
 			g := &command.MetaGroup{}
-			if decode(value, g); !yield(g) {
+			if codec.Decode(value, g); !yield(g) {
 				return
 			}
 		}
@@ -54,7 +55,7 @@ func Groups(r storage.Reader) iter.Seq[*command.MetaGroup] {
 // Descriptor reads a descriptor by id, one that is being dropped too.
 func Descriptor(r storage.Reader, kind string, id uint64) (*command.MetaDescriptor, bool) {
 	d := &command.MetaDescriptor{}
-	return d, load(r, descriptorKey(kind, id), d)
+	return d, codec.Load(r, descriptorKey(kind, id), d)
 }
 
 // Named reads the descriptor that has a name now.

@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -46,7 +47,7 @@ func Recover(tx storage.Tx, r Recovery) {
 	c.LastNode, c.LastGroup = max(c.LastNode, r.LastNode), max(c.LastGroup, r.LastGroup)
 	c.LastDescriptor = max(c.LastDescriptor, r.LastDescriptor)
 	dropTokens(tx, c)
-	tx.Set(clusterKey, encode(c))
+	tx.Set(clusterKey, codec.Encode(c))
 	DropLogins(tx)
 	if stored := Auth(tx); r.Auth != nil || stored.Version != 0 {
 		a := cmp.Or(r.Auth, stored)
@@ -81,7 +82,7 @@ func Recover(tx storage.Tx, r Recovery) {
 			}
 			d.Name = fmt.Sprintf("%s.%d", name, i)
 		}
-		tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+		tx.Set(descriptorKey(d.Kind, d.Id), codec.Encode(d))
 		tx.Set(nameKey(d.Kind, d.Name), tuple.AppendUint(nil, d.Id))
 	}
 }
@@ -90,7 +91,7 @@ func Recover(tx storage.Tx, r Recovery) {
 func Descriptors(r storage.Reader, kind string) (all []*command.MetaDescriptor) {
 	for _, value := range r.Scan(prefix(tuple.AppendString([]byte{rowDescriptor}, kind))) {
 		d := &command.MetaDescriptor{}
-		decode(value, d)
+		codec.Decode(value, d)
 		all = append(all, d)
 	}
 	return all

@@ -10,6 +10,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Restore makes the state of a backup that of a new cluster. It keeps the groups, the descriptors, the users, the
@@ -34,7 +35,7 @@ func Restore(e *edit.Editor, init []byte) {
 		}
 		c, _ := Cluster(tx)
 		c.LastGroup, c.LastDescriptor = old.LastGroup, old.LastDescriptor
-		tx.Set(clusterKey, encode(c))
+		tx.Set(clusterKey, codec.Encode(c))
 		for _, g := range groups {
 			if dc.GroupID(g.Id) != dc.MetaGroup { // its record stays as a new cluster has it
 				g.Nodes, g.Bootstrap, g.Pinned, g.Prefer = []uint64{c.LastNode}, 0, false, 0
@@ -58,7 +59,7 @@ func RestoreSecretKeys(e *edit.Editor, encoded []byte) (lost []string) {
 		}
 		c, _ := Cluster(tx)
 		c.SecretKeys, c.SealedValues = backedUp.SecretKeys, backedUp.SealedValues
-		tx.Set(clusterKey, encode(c))
+		tx.Set(clusterKey, codec.Encode(c))
 	})
 	e.View(func(r storage.Reader) {
 		for s := range Secrets(r) {

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // rowSecret begins the key of a MetaSecret, and its name follows.
@@ -16,7 +17,7 @@ func secretKey(name string) []byte { return append([]byte{rowSecret}, name...) }
 // Secret reads a file of /dc/auth/secrets, whose value is sealed.
 func Secret(r storage.Reader, name string) (*command.MetaSecret, bool) {
 	s := &command.MetaSecret{}
-	return s, load(r, secretKey(name), s)
+	return s, codec.Load(r, secretKey(name), s)
 }
 
 // Secrets yields all secrets by name.
@@ -24,7 +25,7 @@ func Secrets(r storage.Reader) iter.Seq[*command.MetaSecret] {
 	return func(yield func(*command.MetaSecret) bool) {
 		for _, value := range r.Scan(prefix([]byte{rowSecret})) {
 			s := &command.MetaSecret{}
-			if decode(value, s); !yield(s) {
+			if codec.Decode(value, s); !yield(s) {
 				return
 			}
 		}
@@ -44,7 +45,7 @@ func putSecret(tx storage.Tx, op *command.MetaPutSecret) (*command.MetaResult, e
 		if c.SealedValues = true; op.NewKey != nil {
 			c.SecretKeys = append(c.SecretKeys, op.NewKey)
 		}
-		tx.Set(clusterKey, encode(c))
+		tx.Set(clusterKey, codec.Encode(c))
 		return &command.MetaResult{}, nil
 	}
 	old, exists := Secret(tx, s.Name)
@@ -62,10 +63,10 @@ func putSecret(tx storage.Tx, op *command.MetaPutSecret) (*command.MetaResult, e
 	}
 	if op.NewKey != nil {
 		c.SecretKeys = append(c.SecretKeys, op.NewKey)
-		tx.Set(clusterKey, encode(c))
+		tx.Set(clusterKey, codec.Encode(c))
 	}
 	s.ChangedMs = tx.Clock()
-	tx.Set(secretKey(s.Name), encode(s))
+	tx.Set(secretKey(s.Name), codec.Encode(s))
 	return &command.MetaResult{}, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // WithoutSecrets returns the value of a row as it may leave the replicas of meta: without the authority's private key.
@@ -21,7 +22,7 @@ func WithoutSecrets(key, value []byte) ([]byte, error) {
 	if err := proto.Unmarshal(value, c); err != nil {
 		return nil, dc.Errorf(dc.Corrupt, "read", "meta", "the cluster's record does not decode: %w", err)
 	}
-	return encode(&command.MetaCluster{ // a field that is added later stays out until it is named here
+	return codec.Encode(&command.MetaCluster{ // a field that is added later stays out until it is named here
 		Cluster: c.Cluster, CaCert: c.CaCert, CreatedMs: c.CreatedMs, Tokens: c.Tokens,
 		LastNode: c.LastNode, LastGroup: c.LastGroup, LastDescriptor: c.LastDescriptor,
 	}), nil
@@ -46,5 +47,5 @@ func BackupSecretKeys(r storage.Reader) []byte {
 	if countSecrets(r) == 0 && !c.GetSealedValues() {
 		return nil
 	}
-	return encode(&command.MetaCluster{SecretKeys: c.SecretKeys, SealedValues: c.SealedValues})
+	return codec.Encode(&command.MetaCluster{SecretKeys: c.SecretKeys, SealedValues: c.SealedValues})
 }

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -24,7 +25,7 @@ func findToken(r storage.Reader, hash, keyHash []byte, now int64) (*command.Meta
 		return nil, nil, dc.Errorf(dc.Denied, "join", "", "%s make a new one with `dcctl node token`", why)
 	}
 	t := &command.MetaToken{}
-	if !load(r, append(tokenUsesKey(hash), keyHash...), t) && !load(r, tokenKey(hash), t) {
+	if !codec.Load(r, append(tokenUsesKey(hash), keyHash...), t) && !codec.Load(r, tokenKey(hash), t) {
 		for range r.Scan(prefix(tokenUsesKey(hash))) {
 			return refuse("the join token has been used already, by as many nodes as it admits:")
 		}
@@ -46,7 +47,7 @@ func findToken(r storage.Reader, hash, keyHash []byte, now int64) (*command.Meta
 // spendToken takes a use of t for the newest node of c. Each use gets a row, which stays like the node's record, so
 // that a token which is used up no longer counts towards maxTokens.
 func spendToken(tx storage.Tx, c *command.MetaCluster, t *command.MetaToken, op *command.MetaAdmit) {
-	use := encode(&command.MetaToken{ExpiresMs: t.ExpiresMs, Node: c.LastNode, KeyHash: op.KeyHash})
+	use := codec.Encode(&command.MetaToken{ExpiresMs: t.ExpiresMs, Node: c.LastNode, KeyHash: op.KeyHash})
 	if !op.ReleaseToken && t.Uses == 0 {
 		tx.Set(tokenKey(op.Hash), use) // the format of 0.11
 		return
@@ -54,7 +55,7 @@ func spendToken(tx storage.Tx, c *command.MetaCluster, t *command.MetaToken, op 
 	tx.Set(append(tokenUsesKey(op.Hash), op.KeyHash...), use)
 	if t.Uses > 1 {
 		t.Uses--
-		tx.Set(tokenKey(op.Hash), encode(t))
+		tx.Set(tokenKey(op.Hash), codec.Encode(t))
 		return
 	}
 	tx.Delete(tokenKey(op.Hash))

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -58,7 +59,7 @@ func editDescriptor(tx storage.Tx, d *command.MetaDescriptor, change func()) *co
 	for _, key := range namesOf(d) {
 		tx.Set(key, tuple.AppendUint(nil, d.Id))
 	}
-	tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+	tx.Set(descriptorKey(d.Kind, d.Id), codec.Encode(d))
 	tx.Emit(TrashChanged{})
 	return &command.MetaResult{Descriptor_: d}
 }

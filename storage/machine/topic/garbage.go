@@ -5,13 +5,14 @@ import (
 
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/segment"
 )
 
 // discard leaves something to the sweeps, so that a command which ends much is itself small.
 func (s *step) discard(g *command.TopicGarbage) {
 	t := loadTotals(s)
-	s.Set(key(rowGarbage, t.nextGarbage), encode(g))
+	s.Set(key(rowGarbage, t.nextGarbage), codec.Encode(g))
 	t.nextGarbage++
 	t.store(s)
 	s.Emit(Littered{})
@@ -41,7 +42,7 @@ func (s *step) sweep(number uint64) {
 		return
 	}
 	if !s.sweepSome(g) {
-		s.Set(key(rowGarbage, number), encode(g))
+		s.Set(key(rowGarbage, number), codec.Encode(g))
 		return
 	}
 	s.Delete(key(rowGarbage, number))

@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 func groupKey(topic uint64, name string) []byte { return append(key(rowGroup, topic), name...) }
@@ -43,7 +44,7 @@ func TimedGroups(rd storage.Reader) iter.Seq2[uint64, string] {
 func scanGroups(rd storage.Reader, span storage.Span, fn func(topic uint64, name string, g *command.TopicGroup) bool) {
 	for k, v := range rd.Scan(span) {
 		g := &command.TopicGroup{}
-		decode(v, g)
+		codec.Decode(v, g)
 		if topic, name := splitKey(k); !fn(topic, string(name), g) {
 			return
 		}
@@ -88,7 +89,7 @@ func (s *step) putGroup(st *command.TopicState, c *command.TopicPutGroup) error 
 			Cursor(g.Progress, p).Next = ReadPartition(s, s.topic, p).First
 		}
 	}
-	s.Set(groupKey(s.topic, c.Name), encode(g))
+	s.Set(groupKey(s.topic, c.Name), codec.Encode(g))
 	return nil
 }
 
@@ -131,7 +132,7 @@ func (s *step) seek(st *command.TopicState, c *command.TopicSeek) error {
 		cursor.Next, cursor.Scout, cursor.Ahead = max(p.First, min(to.Next, p.Next())), 0, 0
 	}
 	g.Progress.Round, g.Progress.LastLapsed = g.Progress.Round+1, g.Progress.LastLease
-	s.Set(groupKey(s.topic, c.Name), encode(g))
+	s.Set(groupKey(s.topic, c.Name), codec.Encode(g))
 	return nil
 }
 
@@ -147,7 +148,7 @@ func (s *step) deal(c *command.TopicDeal) error {
 		return errOvertaken
 	}
 	g.Progress = c.Progress
-	s.Set(groupKey(s.topic, c.Name), encode(g))
+	s.Set(groupKey(s.topic, c.Name), codec.Encode(g))
 	for i, changed := range c.Flights {
 		s.storeFlights(flightsKey(s.topic, g.Id, g.Progress.Cursors[i]), changed)
 	}

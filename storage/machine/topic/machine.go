@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/machine/topic/legacy"
 )
 
@@ -103,5 +104,5 @@ func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 	default:
 		panic(fmt.Sprintf("topic: unknown command %T", c.Op))
 	}
-	return encode(&s.result), err
+	return codec.Encode(&s.result), err
 }

@@ -4,6 +4,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // keptReceipts is how many results of one group's parcels are kept. Who asks later learns only that it was applied.
@@ -31,7 +32,7 @@ func CheckOutboxes(rd storage.Reader, groups ...uint64) error {
 
 // post leaves a command for another group, and a ticket in the result.
 func (s *step) post(to uint64, c *command.TopicCommand) {
-	o, parcel := loadOutbox(s, to), encode(c)
+	o, parcel := loadOutbox(s, to), codec.Encode(c)
 	s.Set(key(rowParcel, to, o.next), parcel)
 	s.result.Tickets = append(s.result.Tickets, &command.TopicTicket{Group: to, Number: o.next})
 	o.next++
@@ -75,7 +76,7 @@ func (s *step) deliver(c *command.TopicDeliver) error {
 	}
 	for ; next-first < uint64(len(c.Parcels)); next++ {
 		parcel := &command.TopicCommand{}
-		decode(c.Parcels[next-first], parcel)
+		codec.Decode(c.Parcels[next-first], parcel)
 		// One that is refused has nothing left to do here: what it is about is gone.
 		result, _ := (&step{Tx: s.Tx, group: s.group, topic: parcel.Topic, parcel: true}).run(parcel)
 		s.Set(key(rowReceipt, from, next%keptReceipts), result)

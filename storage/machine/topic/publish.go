@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage/batch"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // What a result has in the place of a part's offset.
@@ -125,7 +126,7 @@ func (s *step) appendPart(part *command.TopicPart) (offset int64) {
 			delayed.CountedBytes = partSize(part)
 			s.countDelayed(part.Topic, int64(delayed.CountedBytes))
 		}
-		s.Set(k, encode(delayed))
+		s.Set(k, codec.Encode(delayed))
 		s.schedule(due, k)
 		p.Delayed += head.Count
 		return Delayed

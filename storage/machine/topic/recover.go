@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Recover edits the state of group self, which may have lost its latest entries, so that it agrees with the other
@@ -29,7 +30,7 @@ func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uin
 		g := groups[k]
 		g.Progress.LastLease = max(g.Progress.LastLease, floor)
 		g.Progress.LastLapsed = g.Progress.LastLease
-		tx.Set([]byte(k), encode(g))
+		tx.Set([]byte(k), codec.Encode(g))
 	}
 }
 
@@ -78,7 +79,7 @@ func Topics(rd storage.Reader) map[uint64]*command.TopicSettings {
 	}
 	for k, v := range rd.Scan(under(key(rowTopic))) {
 		st := &command.TopicState{}
-		decode(bytes.Clone(v), st)
+		codec.Decode(bytes.Clone(v), st)
 		topic, _ := splitKey(k)
 		all[topic] = st.Settings
 	}

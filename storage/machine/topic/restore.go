@@ -4,6 +4,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Restore prepares the state of a backup for a new cluster. Messages that readers held can be delivered again at once,
@@ -22,9 +23,9 @@ func Restore(e *edit.Editor, floor uint64) {
 	})
 	e.Each(under(key(rowGroup)), func(tx storage.Tx, k, value []byte) {
 		g := &command.TopicGroup{}
-		decode(value, g)
+		codec.Decode(value, g)
 		g.Progress.LastLease = max(g.Progress.LastLease, floor)
 		g.Progress.LastLapsed = g.Progress.LastLease
-		tx.Set(k, encode(g))
+		tx.Set(k, codec.Encode(g))
 	})
 }

@@ -2,11 +2,11 @@ package topic
 
 import (
 	"encoding/binary"
-	"fmt"
 
 	"google.golang.org/protobuf/proto"
 
 	"missingos/storage"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -99,20 +99,6 @@ func newID(tx storage.Tx) uint64 {
 
 func load(rd storage.Reader, k []byte, m proto.Message) bool {
 	value, ok := rd.Get(k)
-	decode(value, m)
+	codec.Decode(value, m)
 	return ok
-}
-
-func decode(value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic(fmt.Sprintf("topic: a %T does not decode: %v", m, err))
-	}
-}
-
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("topic: " + err.Error()) // only for strings that are not UTF-8, and all come out of commands that decoded
-	}
-	return b
 }

@@ -9,6 +9,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/batch"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // The quota and the trash of a topic (docs/design/safeguards.md).
@@ -85,7 +86,7 @@ func (s *step) countDelayed(topic uint64, bytes int64) {
 	}
 	st, _ := Stored(s, topic) // the caller has just read it
 	st.DelayedBytes += uint64(bytes)
-	s.Set(key(rowTopic, topic), encode(st))
+	s.Set(key(rowTopic, topic), codec.Encode(st))
 }
 
 // state reads a topic for a command. What its home has decided also applies to a topic in the trash.

@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc/message"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // State reads a topic; one that nobody has used has the default settings. dc.NotFound if it was dropped.
@@ -72,7 +73,7 @@ func TendedTopics(rd storage.Reader) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
 		for k, v := range rd.Scan(under(key(rowTopic))) {
 			st := &command.TopicState{}
-			decode(v, st)
+			codec.Decode(v, st)
 			if id, _ := splitKey(k); (Tended(st.Settings) || st.Settings.GetSafeguards().InTrash()) && !yield(id) {
 				return
 			}
@@ -109,7 +110,7 @@ func (s *step) everywhere(c *command.TopicCommand, change func(*command.TopicSta
 }
 
 func (s *step) storeTopic(topic uint64, st *command.TopicState) {
-	s.Set(key(rowTopic, topic), encode(st))
+	s.Set(key(rowTopic, topic), codec.Encode(st))
 	s.Emit(Changed{topic})
 }
 

@@ -7,6 +7,7 @@ import (
 	"missingos/storage"
 	"missingos/storage/batch"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/machine/topic/legacy"
 )
 
@@ -85,6 +86,6 @@ func (s *step) upgradeGroup(topic uint64) (did bool) {
 		flights = f.Append(flights)
 	})
 	s.storeFlights(flightsKey(topic, g.Id, cursor), flights)
-	s.Set(groupKey(topic, name), encode(g))
+	s.Set(groupKey(topic, name), codec.Encode(g))
 	return true
 }

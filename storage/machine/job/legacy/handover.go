@@ -3,6 +3,7 @@ package legacy
 import (
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // State gives the last job id and fencing token.
@@ -15,7 +16,7 @@ func State(r storage.Reader) *command.JobState {
 func First(r storage.Reader) *command.JobRecord {
 	for _, v := range r.Scan(under([]byte{rowJob})) {
 		j := &command.JobRecord{}
-		decode(v, j)
+		codec.Decode(v, j)
 		return j
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -56,25 +57,7 @@ func last(k []byte, n int) uint64 {
 }
 
 func load[M proto.Message](r storage.Reader, k []byte, m M) (M, bool) {
-	value, ok := r.Get(k)
-	if ok {
-		decode(value, m)
-	}
-	return m, ok
-}
-
-func decode(value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic("job: record does not decode: " + err.Error())
-	}
-}
-
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("job: record does not encode: " + err.Error())
-	}
-	return b
+	return m, codec.Load(r, k, m)
 }
 
 // Ended tells whether a job of that phase has no task left to run.

@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 // Version is the version of the commands that this machine understands.
@@ -35,7 +36,7 @@ func Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encode(res), nil
+	return codec.Encode(res), nil
 }
 
 // A turn is the application of one command.
@@ -77,7 +78,7 @@ func (t *turn) jobByID(id uint64) (*command.JobRecord, bool) {
 
 func (t *turn) saveJob(j *command.JobRecord) {
 	t.settle(j)
-	t.tx.Set(jobKey(j.Name), encode(j))
+	t.tx.Set(jobKey(j.Name), codec.Encode(j))
 	if fresh(j) > 0 && j.Phase == command.JobPhase_JOB_PHASE_RUNNING {
 		t.tx.Set(key(rowFresh, j.Id), nil)
 	} else {
@@ -113,7 +114,9 @@ func PhaseName(p command.JobPhase) string {
 // event appends to a job's events and forgets the oldest.
 func (t *turn) event(j *command.JobRecord, what string, task int32, node uint64, detail string) {
 	j.Events++
-	t.tx.Set(key(rowEvent, j.Id, j.Events), encode(&command.JobEvent{Number: j.Events, AtMs: t.tx.Clock(), What: what, Task: task, Node: node, Detail: detail}))
+	t.tx.Set(key(rowEvent, j.Id, j.Events), codec.Encode(&command.JobEvent{
+		Number: j.Events, AtMs: t.tx.Clock(), What: what, Task: task, Node: node, Detail: detail,
+	}))
 	if j.Events > maxEvents {
 		t.tx.Delete(key(rowEvent, j.Id, j.Events-maxEvents))
 	}
@@ -136,7 +139,7 @@ func (t *turn) submit(c *command.JobSubmit) (*command.JobResult, error) {
 	}
 	if !exists {
 		s.LastJob++
-		t.tx.Set(stateKey, encode(s))
+		t.tx.Set(stateKey, codec.Encode(s))
 		j = &command.JobRecord{Name: name, Id: s.LastJob}
 		t.tx.Set(key(rowID, j.Id), []byte(name))
 	}
@@ -224,7 +227,7 @@ func (t *turn) stop(j *command.JobRecord, verb command.JobVerb) {
 		index := last(k, 1)
 		if task, ok := load(t.tx, key(rowTask, j.Id, index), &command.JobTask{}); ok {
 			task.State, task.EndedMs = command.JobTaskState_JOB_TASK_STATE_STOPPED, t.tx.Clock()
-			t.tx.Set(key(rowTask, j.Id, index), encode(task))
+			t.tx.Set(key(rowTask, j.Id, index), codec.Encode(task))
 		}
 	}
 	j.Waiting, j.Why = 0, ""

@@ -5,6 +5,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 )
 
 func (t *turn) node(id uint64) (*command.JobNode, bool) {
@@ -12,7 +13,7 @@ func (t *turn) node(id uint64) (*command.JobNode, bool) {
 }
 
 func (t *turn) saveNode(n *command.JobNode) {
-	t.tx.Set(key(rowNode, n.Id), encode(n))
+	t.tx.Set(key(rowNode, n.Id), codec.Encode(n))
 }
 
 // register opens a lease under a new epoch.
@@ -97,13 +98,15 @@ func (t *turn) again(j *command.JobRecord, task *command.JobTask, index uint64, 
 	default:
 		t.wait(j, task, index, delay)
 	}
-	t.tx.Set(key(rowTask, j.Id, index), encode(task))
+	t.tx.Set(key(rowTask, j.Id, index), codec.Encode(task))
 }
 
 func (t *turn) wait(j *command.JobRecord, task *command.JobTask, index uint64, delay int64) {
 	task.State = command.JobTaskState_JOB_TASK_STATE_PENDING
 	task.NotBeforeMs = t.tx.Clock() + delay
-	t.tx.Set(key(rowWait, j.Id, index), encode(&command.JobTask{NotBeforeMs: task.NotBeforeMs, Node: task.Node, Failures: task.Failures}))
+	t.tx.Set(key(rowWait, j.Id, index), codec.Encode(&command.JobTask{
+		NotBeforeMs: task.NotBeforeMs, Node: task.Node, Failures: task.Failures,
+	}))
 	j.Waiting++
 }
 
@@ -128,7 +131,7 @@ func (t *turn) plan(c *command.JobPlan) (*command.JobResult, error) {
 		}
 	}
 	if res.Placed > 0 {
-		t.tx.Set(stateKey, encode(s))
+		t.tx.Set(stateKey, codec.Encode(s))
 	}
 	for _, id := range touched {
 		if nodes[id].Id != 0 {
@@ -176,7 +179,7 @@ func (t *turn) place(j *command.JobRecord, index uint64, n *command.JobNode, s *
 	n.UsedMilli += task.CpuMilli
 	n.UsedBytes += task.MemoryBytes
 	j.Placed++
-	t.tx.Set(key(rowTask, j.Id, index), encode(task))
+	t.tx.Set(key(rowTask, j.Id, index), codec.Encode(task))
 	t.tx.Set(key(rowOn, n.Id, j.Id, index), nil)
 	t.event(j, "placed", int32(index), n.Id, fmt.Sprintf("attempt %d", task.Attempt))
 	return true
@@ -213,7 +216,7 @@ func (t *turn) outcome(n *command.JobNode, o *command.JobOutcome) bool {
 	if o.End == command.JobEnd_JOB_END_NONE {
 		task.State, task.Pid, task.StartedMs = command.JobTaskState_JOB_TASK_STATE_RUNNING, o.Pid, t.tx.Clock()
 		task.Reason = o.Reason // what of its limits is not enforced there
-		t.tx.Set(key(rowTask, o.Job, index), encode(task))
+		t.tx.Set(key(rowTask, o.Job, index), codec.Encode(task))
 		t.event(j, "started", int32(index), n.Id, fmt.Sprintf("pid %d", o.Pid))
 		t.saveJob(j)
 		return false
@@ -242,7 +245,7 @@ func (t *turn) ended(j *command.JobRecord, task *command.JobTask, index uint64, 
 	case o.End == command.JobEnd_JOB_END_EXITED && o.Exit == 0:
 		task.State, task.Reason = command.JobTaskState_JOB_TASK_STATE_SUCCEEDED, o.Reason
 		j.Succeeded++
-		t.tx.Set(key(rowTask, j.Id, index), encode(task))
+		t.tx.Set(key(rowTask, j.Id, index), codec.Encode(task))
 	case task.Failures < j.Shape.Retries:
 		task.Failures++
 		t.event(j, "retried", int32(index), 0, fmt.Sprintf("failure %d of %d", task.Failures, j.Shape.Retries+1))
@@ -251,7 +254,7 @@ func (t *turn) ended(j *command.JobRecord, task *command.JobTask, index uint64, 
 		task.Failures++
 		task.State, task.Reason = command.JobTaskState_JOB_TASK_STATE_FAILED, o.Reason
 		j.Failed++
-		t.tx.Set(key(rowTask, j.Id, index), encode(task))
+		t.tx.Set(key(rowTask, j.Id, index), codec.Encode(task))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -16,7 +17,7 @@ func group(rd storage.Reader, op string, topic uint64, name string) (*command.To
 		return nil, nil, err
 	}
 	g := &command.TopicV1Group{}
-	if !load(rd, groupKey(topic, name), g) {
+	if !codec.Load(rd, groupKey(topic, name), g) {
 		return nil, nil, dc.Errorf(dc.NotFound, op, name, "there is no such consumer group")
 	}
 	return st, g, nil
@@ -144,7 +145,7 @@ func take(tx storage.Tx, c *command.TopicV1Take) ([]byte, error) {
 	if len(out.Deliveries) > 0 || len(c.Ack) > 0 || g.Expired != expired {
 		store(tx, groupKey(c.Topic, c.Group), g)
 	}
-	return encode(out), nil
+	return codec.Encode(out), nil
 }
 
 // pick takes the next message to deliver out of the returned ones, or off the log.
@@ -159,7 +160,7 @@ func pick(tx storage.Tx, topic uint64, st *command.TopicV1State, g *command.Topi
 			tx.Delete(bytes.Clone(k))
 			g.Returned--
 			var f command.TopicV1Flight
-			load(tx, key(rowFlight, topic, g.Epoch, offset), &f)
+			codec.Load(tx, key(rowFlight, topic, g.Epoch, offset), &f)
 			return offset, f.Deliveries, true
 		}
 	}
@@ -176,7 +177,7 @@ func pick(tx storage.Tx, topic uint64, st *command.TopicV1State, g *command.Topi
 // leased finds the delivery id, if it is still the message's latest and has not ended.
 func leased(rd storage.Reader, topic uint64, g *command.TopicV1Group, id *command.TopicV1LeaseID) (*command.TopicV1Flight, bool) {
 	f := &command.TopicV1Flight{}
-	ok := load(rd, key(rowFlight, topic, g.Epoch, id.GetOffset()), f)
+	ok := codec.Load(rd, key(rowFlight, topic, g.Epoch, id.GetOffset()), f)
 	return f, ok && f.Lease != 0 && f.Lease == id.GetLease()
 }
 

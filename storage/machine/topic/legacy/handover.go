@@ -5,6 +5,7 @@ import (
 
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -16,7 +17,7 @@ func under(prefix []byte) storage.Span {
 func FirstTopic(rd storage.Reader) (id uint64, st *command.TopicV1State) {
 	for k, v := range rd.Scan(under(key(rowState))) {
 		st = &command.TopicV1State{}
-		decode(k, v, st)
+		codec.Decode(v, st)
 		return last(k), st
 	}
 	return 0, nil
@@ -38,7 +39,7 @@ func TakeGroup(tx storage.Tx, topic uint64) (name string, g *command.TopicV1Grou
 	prefix := key(rowGroup, topic)
 	for k, v := range tx.Scan(under(prefix)) {
 		g = &command.TopicV1Group{}
-		decode(k, v, g)
+		codec.Decode(v, g)
 		tx.Delete(bytes.Clone(k))
 		return string(k[len(prefix):]), g
 	}
@@ -49,7 +50,7 @@ func TakeGroup(tx storage.Tx, topic uint64) (name string, g *command.TopicV1Grou
 func Flights(rd storage.Reader, topic, epoch uint64, fn func(offset uint64, f *command.TopicV1Flight)) {
 	for k, v := range rd.Scan(under(key(rowFlight, topic, epoch))) {
 		f := &command.TopicV1Flight{}
-		decode(k, v, f)
+		codec.Decode(v, f)
 		fn(last(k), f)
 	}
 }

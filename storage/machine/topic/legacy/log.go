@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -94,7 +95,7 @@ func locate(rd storage.Reader, topic, offset uint64) uint64 {
 		return at
 	}
 	st := &command.TopicV1State{}
-	load(rd, key(rowState, topic), st)
+	codec.Load(rd, key(rowState, topic), st)
 	return st.FirstByte
 }
 

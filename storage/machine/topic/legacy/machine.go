@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -51,38 +52,14 @@ func Apply(tx storage.Tx, body []byte) ([]byte, error) {
 // state reads a topic; a topic nobody has used is empty. dc.NotFound if it was dropped.
 func state(rd storage.Reader, op string, topic uint64) (*command.TopicV1State, error) {
 	st := &command.TopicV1State{}
-	load(rd, key(rowState, topic), st)
+	codec.Load(rd, key(rowState, topic), st)
 	if st.Dropped {
 		return nil, dc.Errorf(dc.NotFound, op, "", "the topic was dropped")
 	}
 	return st, nil
 }
 
-// load reads a record; false leaves m as it is.
-func load(rd storage.Reader, k []byte, m proto.Message) bool {
-	value, ok := rd.Get(k)
-	if !ok {
-		return false
-	}
-	decode(k, value, m)
-	return true
-}
-
-func decode(k, value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic(fmt.Sprintf("topic: row %q does not decode: %v", k, err))
-	}
-}
-
-func store(tx storage.Tx, k []byte, m proto.Message) { tx.Set(k, encode(m)) }
-
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("topic: " + err.Error()) // only for strings that are not UTF-8, which the service refuses
-	}
-	return b
-}
+func store(tx storage.Tx, k []byte, m proto.Message) { tx.Set(k, codec.Encode(m)) }
 
 // checkLines tells whether lines can be published.
 func checkLines(op string, lines []byte) error {
@@ -111,7 +88,7 @@ func publish(tx storage.Tx, c *command.TopicV1Publish) ([]byte, error) {
 	appendLines(tx, c.Topic, st, c.Lines)
 	store(tx, key(rowState, c.Topic), st)
 	count := st.NextOffset - first
-	return encode(&command.TopicV1Published{First: first, Count: count, End: st.NextByte}), nil
+	return codec.Encode(&command.TopicV1Published{First: first, Count: count, End: st.NextByte}), nil
 }
 
 func drop(tx storage.Tx, c *command.TopicV1Drop) error {
@@ -134,7 +111,7 @@ const sweepRows = 256
 func sweep(tx storage.Tx, c *command.TopicV1Sweep) ([]byte, error) {
 	mark := key(rowSweep, c.Topic, c.Epoch)
 	if _, ok := tx.Get(mark); !ok {
-		return encode(&command.TopicV1Swept{}), nil
+		return codec.Encode(&command.TopicV1Swept{}), nil
 	}
 	rows := []byte{rowFlight, rowReturned}
 	prefix := key(0, c.Topic, c.Epoch)
@@ -147,7 +124,7 @@ func sweep(tx storage.Tx, c *command.TopicV1Sweep) ([]byte, error) {
 		prefix[0] = row
 		for k := range tx.Scan(storage.Span{Start: prefix, End: tuple.PrefixEnd(prefix), KeysOnly: true}) {
 			if left == 0 {
-				return encode(&command.TopicV1Swept{More: true}), nil
+				return codec.Encode(&command.TopicV1Swept{More: true}), nil
 			}
 			tx.Delete(bytes.Clone(k))
 			left--
@@ -159,5 +136,5 @@ func sweep(tx storage.Tx, c *command.TopicV1Sweep) ([]byte, error) {
 			tx.Delete(bytes.Clone(k))
 		}
 	}
-	return encode(&command.TopicV1Swept{}), nil
+	return codec.Encode(&command.TopicV1Swept{}), nil
 }

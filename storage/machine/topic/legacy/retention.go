@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/internal/codec"
 	"missingos/storage/tuple"
 )
 
@@ -53,13 +54,13 @@ func trim(tx storage.Tx, c *command.TopicV1Trim) ([]byte, error) {
 		removed++
 	}
 	if removed == 0 {
-		return encode(out), nil
+		return codec.Encode(out), nil
 	}
 	for k := range tx.Scan(storage.Span{Start: key(rowOffset, c.Topic), End: key(rowOffset, c.Topic, st.FirstOffset), KeysOnly: true}) {
 		tx.Delete(bytes.Clone(k))
 	}
 	store(tx, key(rowState, c.Topic), st)
-	return encode(out), nil
+	return codec.Encode(out), nil
 }
 
 // forgo drops a returned message that the log has no longer.
