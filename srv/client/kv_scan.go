@@ -145,34 +145,35 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 			}
 		}
 		was := s.After
-		var cut error
+		var broken error
 		dir := s.Prefix[:max(0, strings.LastIndexByte(s.Prefix, '/'))]
-		err = k.atCut(ctx, t, s.At, sharesOf(s.runs(l)), dir, func(views *kvCut) (err error) {
-			cut, err = k.scan(ctx, t, l, views, &s, fn)
+		err = k.atCut(ctx, t, s.At, sharesOf(s.runs(l)), dir, func(cut *kvCut) (err error) {
+			broken, err = k.scan(ctx, t, l, cut, &s, fn)
 			return err
 		})
 		if s.After != was {
 			d = detour{}
 		}
-		if cut != nil && s.lookup != nil {
+		if broken != nil && s.lookup != nil {
 			if s.After != "" {
-				return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the look-up was cut off after %q: %w", s.After, cut)
+				return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the look-up was cut off after %q: %w",
+					s.After, broken)
 			}
-			cut, err = nil, cut // nothing was delivered, so it can start again
+			broken, err = nil, broken // nothing was delivered, so it can start again
 		}
-		if cut != nil && (s.At == 0 || ctx.Err() != nil) {
+		if broken != nil && (s.At == 0 || ctx.Err() != nil) {
 			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; resume with after=%q: %w",
-				s.After, cut)
+				s.After, broken)
 		}
-		if cut == nil && err == nil && s.denied && !s.SkipDenied {
+		if broken == nil && err == nil && s.denied && !s.SkipDenied {
 			return dc.Errorf(dc.Denied, "kv.scan", t.Name,
 				"rows that you may not read were left out, and all others were returned; add the word skip-denied if "+
 					"that is intended")
 		}
-		if cut == nil && (err == nil || !wrongEpoch(err) && !retriable(err)) {
+		if broken == nil && (err == nil || !wrongEpoch(err) && !retriable(err)) {
 			return k.named(ctx, t, err)
 		}
-		if err := d.again(ctx, cmp.Or(cut, err)); err != nil {
+		if err := d.again(ctx, cmp.Or(broken, err)); err != nil {
 			return k.named(ctx, t, err)
 		}
 	}
@@ -229,10 +230,10 @@ type kvFeed struct {
 	rows  []*dcpb.KVPair // of the page at hand
 }
 
-// scan merges what the groups send, and makes s what is left of it. cut is why that broke off once it had begun.
+// scan merges what the groups send, and makes s what is left of it. broken is why it failed once it had begun.
 func (k *KV) scan(
-	ctx context.Context, t Descriptor, l *kvLayout, views *kvCut, s *KVScan, fn func(KVPair) error,
-) (cut, err error) {
+	ctx context.Context, t Descriptor, l *kvLayout, cut *kvCut, s *KVScan, fn func(KVPair) error,
+) (broken, err error) {
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -255,15 +256,15 @@ func (k *KV) scan(
 		if f.rows, s.denied = page.Rows, s.denied || page.Denied; len(l.runs) == 1 {
 			s.At = cmp.Or(s.At, dc.Revision(page.At))
 		}
-		views.saw(f.group, page.Commits)
+		cut.saw(f.group, page.Commits)
 	}
-	if err := views.check(); err != nil {
+	if err := cut.check(); err != nil {
 		return nil, err
 	}
 	for {
-		f, bound, cut := s.next(feeds)
+		f, bound, broken := s.next(feeds)
 		if f == nil {
-			return cut, nil
+			return broken, nil
 		}
 		for ; len(f.rows) > 0 && (bound == nil || s.before(f.rows[0], bound)); f.rows = f.rows[1:] {
 			p := f.rows[0]
@@ -288,8 +289,9 @@ func callerError(err error) error {
 
 func (s *KVScan) before(a, b *dcpb.KVPair) bool { return (s.compare(a, b) < 0) != s.Reverse }
 
-// next waits until each feed has a row or has ended, and finds the one that comes first and the first row of any other. No feed: all have ended, or one was cut.
-func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound *dcpb.KVPair, cut error) {
+// next waits until each feed has a row or has ended, and finds the one that comes first and the first row of any other.
+// It returns no feed if all have ended, or if one has broken off.
+func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound *dcpb.KVPair, broken error) {
 	for _, f := range feeds {
 		for len(f.rows) == 0 {
 			page, more := <-f.pages
@@ -316,7 +318,7 @@ func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound *dcpb.KVPair, cut e
 // feed reads a group's share of a scan. Another node is tried only until one has begun to send.
 func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f *kvFeed) {
 	defer close(f.pages)
-	var cut error
+	var broken error
 	err := k.c.Stream(ctx, share.group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
 			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), After: []byte(s.After), Prefix: []byte(s.Prefix), Match: s.Match,
@@ -328,7 +330,7 @@ func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f 
 			if page, err = stream.Recv(); errors.Is(err, io.EOF) {
 				return nil
 			} else if err != nil && begun {
-				cut = err
+				broken = err
 				return nil
 			} else if err == nil {
 				select {
@@ -340,5 +342,5 @@ func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f 
 		}
 		return err
 	})
-	f.err = cmp.Or(cut, err)
+	f.err = cmp.Or(broken, err)
 }
