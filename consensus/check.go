@@ -14,6 +14,7 @@ import (
 
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 )
 
@@ -122,7 +123,8 @@ func (g *Group) mark(ctx context.Context) (dc.Index, error) { return g.marked(ct
 
 // marked waits until an entry without commands is applied here, and gives its index.
 func (g *Group) marked(ctx context.Context, f raft.ApplyFuture) (dc.Index, error) {
-	if err := g.wait(ctx, func() error { return g.answer(f) }); err != nil {
+	// The call ends at the latest with the group: see answer.
+	if _, err := chans.Await(ctx, 0, func() error { return g.answer(f) }); err != nil {
 		return 0, g.proposalError(err)
 	}
 	return dc.Index(f.Index()), nil
@@ -156,18 +158,6 @@ func (g *Group) digest(ctx context.Context, at dc.Index) (Digest, error) {
 		return Digest{}, dc.Errorf(dc.Unsupported, "compare", g.cfg.ID.String(), "the state machine's content cannot be compared")
 	}
 	return d.Digest(ctx, at)
-}
-
-// wait runs f and returns when it has, or ctx ends.
-func (g *Group) wait(ctx context.Context, f func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- f() }() // ends at the latest with the group: see answer
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // judge finds who differs: what more than half of the voters have is right.

@@ -16,6 +16,7 @@ import (
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 )
 
@@ -406,14 +407,7 @@ func (g *Group) needsOthers() bool {
 }
 
 // running tells whether Raft has been started: messages can come in before NewRaft has returned.
-func (g *Group) running() bool {
-	select {
-	case <-g.started:
-		return true
-	default:
-		return false
-	}
-}
+func (g *Group) running() bool { return chans.Closed(g.started) }
 
 // replica answers the transport's questions about this group.
 type replica struct{ g *Group }

@@ -15,6 +15,7 @@ import (
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // Raft assumes that a server remembers its log and its vote for ever. A node can lose both and get a replica of the
@@ -33,7 +34,7 @@ func MarkLost(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	return logstore.WriteFile(filepath.Join(dir, lostFile), nil)
+	return fsync.WriteFile(filepath.Join(dir, lostFile), nil)
 }
 
 // incarnate sets the replica's incarnation, and makes a new one durable. It runs before the replica answers anything.
@@ -75,7 +76,7 @@ func (g *Group) incarnate() error {
 	if err := g.store.SetUint64([]byte(logstore.KeyIncarnation), uint64(g.incarnation)); err != nil || !marked {
 		return err
 	}
-	return errors.Join(os.Remove(mark), logstore.SyncDir(g.cfg.Dir))
+	return errors.Join(os.Remove(mark), fsync.Path(g.cfg.Dir))
 }
 
 func newIncarnation() transport.Incarnation {

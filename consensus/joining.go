@@ -10,8 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // This file concerns only replicas of incarnation zero, which are made empty only while some node does not know
@@ -69,7 +69,8 @@ func (g *Group) hearCommitted(index uint64) error {
 		return nil
 	}
 	if g.raft.LastIndex() == 0 {
-		if err := logstore.WriteFile(filepath.Join(g.cfg.Dir, joinedFile), strconv.AppendUint(nil, index, 10)); err != nil {
+		path := filepath.Join(g.cfg.Dir, joinedFile)
+		if err := fsync.WriteFile(path, strconv.AppendUint(nil, index, 10)); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/span"
 )
 
@@ -105,10 +106,7 @@ func (r *proposer) add(ctx context.Context, p *proposal) error {
 			r.queue = append(r.queue, p)
 			r.bytes += len(p.cmd)
 			r.mu.Unlock()
-			select {
-			case r.wake <- struct{}{}:
-			default:
-			}
+			chans.Wake(r.wake)
 			return nil
 		}
 		room := r.room

@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dc/retry"
 )
 
@@ -58,7 +58,7 @@ func (w *wrong) save(dir string) error {
 		err = os.MkdirAll(dir, 0o700)
 	}
 	if err == nil {
-		err = logstore.WriteFile(filepath.Join(dir, wrongFile), b)
+		err = fsync.WriteFile(filepath.Join(dir, wrongFile), b)
 	}
 	return err
 }
@@ -110,7 +110,7 @@ func (g *Group) KeepState() error {
 	if g.ctx.Err() == nil || !g.Unreadable() {
 		return nil
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(g.cfg.Dir, wrongFile)), logstore.SyncDir(g.cfg.Dir))
+	return errors.Join(os.RemoveAll(filepath.Join(g.cfg.Dir, wrongFile)), fsync.Path(g.cfg.Dir))
 }
 
 func (g *Group) markForRebuild(w *wrong) error {
@@ -148,7 +148,7 @@ func (g *Group) clearWrong() error {
 	g.marking.Lock()
 	defer g.marking.Unlock()
 	defer g.wrong.Store(nil)
-	return errors.Join(os.Remove(filepath.Join(g.cfg.Dir, wrongFile)), logstore.SyncDir(g.cfg.Dir))
+	return errors.Join(os.Remove(filepath.Join(g.cfg.Dir, wrongFile)), fsync.Path(g.cfg.Dir))
 }
 
 // Rebuilding tells why the replica is being rebuilt; empty if it is not.

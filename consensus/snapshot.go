@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // manifest is what Raft carries as a snapshot: where to pull the rows from. The rows that a follower gets may be of a later index than
@@ -122,7 +122,7 @@ func (s *snapshots) publish(f snapshotFile) error {
 	if s.current != nil && s.current.Index >= f.Index {
 		return nil
 	}
-	if err := logstore.WriteFile(s.path, b); err != nil {
+	if err := fsync.WriteFile(s.path, b); err != nil {
 		return err
 	}
 	s.current = &f

@@ -19,7 +19,6 @@ const (
 	rotationPollEvery = 500 * time.Millisecond
 	// authorityWarning is how long before its expiry the authority is a problem.
 	authorityWarning = 365 * 24 * time.Hour
-	maxNamedNodes    = 8
 )
 
 func certCommands() []*Command {
@@ -133,7 +132,7 @@ func certProblems(st *dcpb.CertStatusReply) (problems []string) {
 		problems = append(problems, "the authority expires at "+certTime(expires)+": run `dcctl cert rotate`")
 	}
 	if len(st.RemovedNodes) > 0 && st.Rotation == nil && st.Renewing {
-		problems = append(problems, "removed nodes may know the authority's key ("+someNodes(st.RemovedNodes)+
+		problems = append(problems, "removed nodes may know the authority's key ("+someNames(st.RemovedNodes)+
 			"): run `dcctl cert rotate`")
 	}
 	for _, n := range st.Nodes {
@@ -168,7 +167,7 @@ func runCertRotate(ctx context.Context, env *Env, timeout time.Duration) error {
 			return reportRotated(ctx, env)
 		}
 		fmt.Fprintf(env.Stderr, "dcctl: rotating again, because the new key was made before the removal of %s\n",
-			someNodes(st.RemovedNodes))
+			someNames(st.RemovedNodes))
 	}
 }
 
@@ -215,7 +214,7 @@ func reportRotated(ctx context.Context, env *Env) error {
 		}
 	}
 	if len(behind) > 0 {
-		fmt.Fprintf(env.Stdout, "down, and trusting the old authority until they return: %s\n", someNodes(behind))
+		fmt.Fprintf(env.Stdout, "down, and trusting the old authority until they return: %s\n", someNames(behind))
 	}
 	return nil
 }
@@ -226,13 +225,6 @@ func rotationProgress(r *dcpb.CertRotation) string {
 		line += ", waiting for " + strings.Join(r.WaitingFor, ", ")
 	}
 	return line
-}
-
-func someNodes(names []string) string {
-	if more := len(names) - maxNamedNodes; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamedNodes], ", "), more)
-	}
-	return strings.Join(names, ", ")
 }
 
 func certTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }

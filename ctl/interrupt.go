@@ -2,9 +2,13 @@ package ctl
 
 import (
 	"context"
+	"os"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // cleanupGrace is how long a command may take after Ctrl-C or SIGTERM to kill its job and remove its files.
@@ -16,7 +20,8 @@ func endingWithin(grace time.Duration, commands ...*Command) []*Command {
 	for _, c := range commands {
 		run := c.Run
 		c.Run = func(ctx context.Context, env *Env, opts any, args []string) error {
-			return withGrace(ctx, grace, func() error { return run(ctx, env, opts, args) })
+			_, err := chans.Await(ctx, grace, func() error { return run(ctx, env, opts, args) })
+			return err
 		}
 	}
 	return commands
@@ -36,19 +41,16 @@ func endingSoon(commands []*Command) []*Command {
 	return commands
 }
 
-// withGrace is like until, but gives fn some time to end by itself.
-func withGrace(ctx context.Context, grace time.Duration, fn func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- fn() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
+// openStream opens a file of the tree whose reads block. With os.OpenFile, Close would wait for the read that is under
+// way, and Ctrl-C would not end dcctl.
+func (e *Env) openStream(name string) (*os.File, error) {
+	path, err := e.inTree(name)
+	if err != nil {
+		return nil, err
 	}
-	select {
-	case err := <-done:
-		return err
-	case <-time.After(grace):
-		return ctx.Err()
+	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
+	return os.NewFile(uintptr(fd), path), nil
 }

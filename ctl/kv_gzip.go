@@ -5,30 +5,27 @@ import (
 	"compress/gzip"
 	"fmt"
 	"io"
-	"regexp"
-	"strings"
-)
 
-var bzip2Start = regexp.MustCompile(`^BZh[1-9]1AY&SY`)
+	"missingos/srv/dc/magic"
+)
 
 // gunzipped returns the text of input that may be compressed with gzip. It names other formats that it knows.
 func gunzipped(input io.Reader) (io.Reader, error) {
 	r := bufio.NewReader(&stickyReader{r: input})
 	_, _ = r.Peek(1) // more would wait for a stream's second row; an error comes again
 	head, _ := r.Peek(r.Buffered())
-	starts := func(magic string) bool { return strings.HasPrefix(string(head), magic) }
 	var tool string
-	switch {
-	case starts("\x1f\x8b"):
+	switch magic.Of(head) {
+	case magic.Gzip:
 		text, err := gzip.NewReader(r)
 		return wholeLines(namingDamage(text)), err
-	case starts("PK\x03\x04"):
+	case magic.Zip:
 		tool = "unzip -p; save a spreadsheet as CSV"
-	case starts("\x28\xb5\x2f\xfd"):
+	case magic.Zstd:
 		tool = "zstdcat"
-	case starts("\xfd7zXZ\x00"):
+	case magic.XZ:
 		tool = "xzcat"
-	case bzip2Start.Match(head):
+	case magic.Bzip2:
 		tool = "bzcat"
 	default:
 		return r, nil

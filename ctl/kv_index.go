@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 )
 
@@ -74,16 +75,16 @@ func (o *indexOptions) run(ctx context.Context, env *Env, table string, words []
 }
 
 // await shows the progress of an index until its build has ended.
-func (o *indexOptions) await(ctx context.Context, env *Env, table, name string) (indexStatus, error) {
+func (o *indexOptions) await(ctx context.Context, env *Env, table, name string) (dc.IndexStatus, error) {
 	defer env.showLine("")
 	for {
 		indexes, err := readIndexes(env, table)
 		if err != nil {
-			return indexStatus{}, err
+			return dc.IndexStatus{}, err
 		}
-		i := slices.IndexFunc(indexes, func(ix indexStatus) bool { return ix.Name == name })
+		i := slices.IndexFunc(indexes, func(ix dc.IndexStatus) bool { return ix.Name == name })
 		if i < 0 {
-			return indexStatus{}, fmt.Errorf("%s has no index %q; `dcctl kv index %[1]s` lists them", table, name)
+			return dc.IndexStatus{}, fmt.Errorf("%s has no index %q; `dcctl kv index %[1]s` lists them", table, name)
 		}
 		ix := indexes[i]
 		if ix.State != "building" || o.noWait {
@@ -96,30 +97,17 @@ func (o *indexOptions) await(ctx context.Context, env *Env, table, name string) 
 	}
 }
 
-// indexStatus is an element of "indexes" in a table's stat.json.
-type indexStatus struct {
-	Name       string  `json:"name"`
-	Definition string  `json:"definition"`
-	State      string  `json:"state"`
-	Progress   int     `json:"progress"`
-	Rows       uint64  `json:"rows"`
-	Skipped    uint64  `json:"skipped"`
-	Pending    uint64  `json:"pending"`
-	LagSeconds float64 `json:"lag_seconds"`
-	Error      string  `json:"error,omitempty"`
-}
-
-func readIndexes(env *Env, table string) ([]indexStatus, error) {
+func readIndexes(env *Env, table string) ([]dc.IndexStatus, error) {
 	path, err := env.inTree(filepath.Join("kv", table, ".dc/stat"))
 	if err != nil {
 		return nil, err
 	}
-	var stat struct{ Indexes []indexStatus }
+	var stat struct{ Indexes []dc.IndexStatus }
 	err = readStatus(path, &stat)
 	return stat.Indexes, err
 }
 
-func printIndexes(env *Env, indexes ...indexStatus) error {
+func printIndexes(env *Env, indexes ...dc.IndexStatus) error {
 	if env.JSON {
 		for _, ix := range indexes {
 			if err := json.NewEncoder(env.Stdout).Encode(ix); err != nil {

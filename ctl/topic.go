@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"text/tabwriter"
+
+	"missingos/srv/dc/chans"
 )
 
 func topicCommands() []*Command {
@@ -114,14 +116,8 @@ func topicTail() *Command {
 
 // until waits for fn, which blocks in the mount, or for ctx; the blocked thread is given up with the process then.
 func until(ctx context.Context, fn func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- fn() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	_, err := chans.Await(ctx, 0, fn)
+	return err
 }
 
 // printGroups prints the lines of one file of consumer groups, of all if none is named, each after its group's name.

@@ -60,16 +60,10 @@ func runTopicTake(ctx context.Context, env *Env, topic, group string, command []
 			return err
 		}
 	}
-	path, err := env.inTree(filepath.Join("topics", topic, "groups", group, ".dc/consume"))
+	f, err := env.openStream(filepath.Join("topics", topic, "groups", group, ".dc/consume"))
 	if err != nil {
 		return err
 	}
-	// Not os.OpenFile: closing such a file would wait for a read that is blocked.
-	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return &os.PathError{Op: "open", Path: path, Err: err}
-	}
-	f := os.NewFile(uintptr(fd), path)
 	defer f.Close()
 	c := &consumer{f: f, in: bufio.NewReader(f)}
 	defer c.stop(env)

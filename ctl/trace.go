@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/strict"
 )
@@ -147,16 +148,10 @@ func traceLines(ctx context.Context, env *Env, slow bool, words, command []strin
 	default:
 		words = append(words, "others") // the output may go to a file of /dc
 	}
-	path, err := env.inTree(name)
+	f, err := env.openStream(name)
 	if err != nil {
 		return err
 	}
-	// With os.OpenFile, Close would wait for the read that is under way, and Ctrl-C would not end dcctl.
-	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return &os.PathError{Op: "open", Path: path, Err: err}
-	}
-	f := os.NewFile(uintptr(fd), path)
 	defer f.Close()
 	if _, err := f.WriteString(strings.Join(words, " ") + "\n"); err != nil {
 		return err
@@ -173,7 +168,7 @@ func traceLines(ctx context.Context, env *Env, slow bool, words, command []strin
 	status, err := runTraced(env, command)
 	traceErr := endTrace(env)
 	if traceErr == nil {
-		traceErr = withGrace(ctx, printGrace, func() error { return <-copied })
+		_, traceErr = chans.Await(ctx, printGrace, func() error { return <-copied })
 	}
 	if traceErr != nil {
 		fmt.Fprintln(env.Stderr, "dcctl: the trace is incomplete:", traceErr)

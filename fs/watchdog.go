@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // patienceLooks is in how many looks a request becomes overdue. The watchdog counts looks and not time, so that a process
@@ -126,7 +127,7 @@ func (w *watchdog) look() (fresh []request, some, hangs bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for h, r := range w.requests {
-		if r.waits && !closed(r.interrupt) {
+		if r.waits && !chans.Closed(r.interrupt) {
 			continue
 		}
 		if r.looks++; r.looks == patienceLooks {
@@ -138,15 +139,6 @@ func (w *watchdog) look() (fresh []request, some, hangs bool) {
 		w.stalled = 0
 	}
 	return fresh, some, w.stalled > patienceLooks
-}
-
-func closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // tell logs a request with the stacks of all goroutines; those that are alike come once.

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // Files of a shard's directory:
@@ -127,11 +128,11 @@ func syncLogs(path string) error {
 		return err
 	}
 	for _, name := range logs {
-		if err := syncPath(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := fsync.Path(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
-	return syncPath(path)
+	return fsync.Path(path)
 }
 
 // syncAll syncs every file of a directory and the directory.
@@ -141,24 +142,14 @@ func syncAll(path string) error {
 		return err
 	}
 	for _, f := range files {
-		if err := syncPath(filepath.Join(path, f.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := fsync.Path(filepath.Join(path, f.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
-	return syncPath(path)
+	return fsync.Path(path)
 }
 
-func syncPath(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
-
-// replaceFile writes a file so that after a crash there is the old content or the new.
-func replaceFile(path string, content []byte) error { return hooks{}.replaceFile(path, content) }
-
+// replaceFile is [fsync.WriteFile] with the points at which tests cause a crash.
 func (h hooks) replaceFile(path string, content []byte) error {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
@@ -172,7 +163,7 @@ func (h hooks) replaceFile(path string, content []byte) error {
 	if err := h.at("written " + filepath.Base(tmp)); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Rename(tmp, path), syncPath(filepath.Dir(path))); err != nil {
+	if err := errors.Join(os.Rename(tmp, path), fsync.Path(filepath.Dir(path))); err != nil {
 		return err
 	}
 	return h.at("renamed " + filepath.Base(path))
@@ -240,7 +231,7 @@ func (s *Shard) create() (string, error) {
 	if err := writeCheckpoint(path, Mark{}, new(int64), s.cfg.BootID); err != nil {
 		return "", err
 	}
-	return name, replaceFile(filepath.Join(s.dir, currentFile), []byte(name+"\n"))
+	return name, fsync.WriteFile(filepath.Join(s.dir, currentFile), []byte(name+"\n"))
 }
 
 // removeOthers removes the generations that are not in use: what a crash left of a restore.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // RowSource calls put for each row of a snapshot, in key order. put keeps none of its arguments.
@@ -40,7 +41,7 @@ func Import(ctx context.Context, dir string, at Mark, clockMs int64, rows RowSou
 		return cause
 	}
 	if err == nil {
-		err = replaceFile(filepath.Join(dir, currentFile), []byte(name+"\n"))
+		err = fsync.WriteFile(filepath.Join(dir, currentFile), []byte(name+"\n"))
 	}
 	return dc.Wrap(err, "storage.import", dir)
 }

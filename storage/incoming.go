@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // incomingFile holds the rows of a snapshot as they come in, in the shard's directory: one stream, without gaps, whatever number of senders it
@@ -170,7 +171,7 @@ func (in *incoming) append(parts ...[]byte) error {
 }
 
 func (in *incoming) sync() error {
-	if err := errors.Join(in.file.Sync(), syncPath(filepath.Dir(in.path))); err != nil {
+	if err := errors.Join(in.file.Sync(), fsync.Path(filepath.Dir(in.path))); err != nil {
 		return err
 	}
 	in.unsynced = 0
@@ -217,5 +218,5 @@ func leftIncoming(dir string, durable dc.Index) (dc.Index, error) {
 	if err == nil && sr.mark.Index > durable {
 		return sr.mark.Index, nil
 	}
-	return 0, errors.Join(os.Remove(path), syncPath(dir))
+	return 0, errors.Join(os.Remove(path), fsync.Path(dir))
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/dgraph-io/badger/v4/pb"
 	"github.com/dgraph-io/badger/v4/table"
 	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc/fsync"
 )
 
 // undoFailedMerge repairs the closed Badger directory at path after a merge has written its record to the manifest but
@@ -50,7 +52,7 @@ func undoFailedMerge(path string, log *slog.Logger) error {
 	if err := os.Truncate(name, int64(at)); err != nil {
 		return err
 	}
-	return syncPath(name)
+	return fsync.Path(name)
 }
 
 // tablesOf returns the ids of the tables that the changes create, or delete.

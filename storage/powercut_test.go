@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // A disk knows what of a shard's memtable logs has been synced, and makes clones as a power cut leaves them.
@@ -23,14 +24,14 @@ func (d *disk) sync(path string) error {
 		return err
 	}
 	for _, name := range logs {
-		if err := syncPath(name); err != nil && !os.IsNotExist(err) {
+		if err := fsync.Path(name); err != nil && !os.IsNotExist(err) {
 			return err
 		}
 		if content, err := os.ReadFile(name); err == nil {
 			d.synced[filepath.Base(name)] = content
 		}
 	}
-	return syncPath(path)
+	return fsync.Path(path)
 }
 
 // cut copies the directory and drops unsynced pages of the logs: none, some or all, file by file, as the dice say. Everything else

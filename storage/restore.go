@@ -15,6 +15,7 @@ import (
 	"github.com/dgraph-io/ristretto/v2/z"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dc/retry"
 	"missingos/storage/segment"
 )
@@ -96,7 +97,7 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 	if s.incoming = in.mark.Index; err != nil {
 		return dc.Wrap(err, "storage.restore", s.dir)
 	}
-	if err := errors.Join(os.Remove(in.path), syncPath(s.dir), s.cfg.hooks.at("incoming removed")); err != nil {
+	if err := errors.Join(os.Remove(in.path), fsync.Path(s.dir), s.cfg.hooks.at("incoming removed")); err != nil {
 		s.cfg.Log.Warn("cannot remove the rows of a restored snapshot", "err", err) // Checkpoint and Open try again
 	} else {
 		s.incoming = 0
@@ -199,7 +200,7 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 		}
 		// Without CURRENT naming it the directory is rubbish. If it is named, the failure came after the rename and is reported
 		// while the old state goes on; so the name is taken back.
-		err = errors.Join(err, replaceFile(current, []byte(filepath.Base(s.gen.path)+"\n")), os.RemoveAll(path))
+		err = errors.Join(err, fsync.WriteFile(current, []byte(filepath.Base(s.gen.path)+"\n")), os.RemoveAll(path))
 	}()
 	if err := s.fill(ctx, path, sr); err != nil {
 		return nil, nil, err
@@ -226,7 +227,7 @@ func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err 
 	defer func() {
 		err = errors.Join(err, db.Close(), s.cfg.hooks.at("generation closed"))
 		if err == nil {
-			err = errors.Join(syncAll(path), syncPath(s.dir), s.cfg.hooks.at("generation synced"))
+			err = errors.Join(syncAll(path), fsync.Path(s.dir), s.cfg.hooks.at("generation synced"))
 		}
 		if err == nil {
 			err = s.cfg.hooks.writeCheckpoint(path, sr.mark, &sr.clock, s.cfg.BootID)

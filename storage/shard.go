@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // Config says how a shard uses the machine. The zero value is fine.
@@ -60,7 +61,7 @@ type Config struct {
 type hooks struct {
 	step        func(name string) error      // called before each step
 	syncLogs    func(directory string) error // in place of the real one
-	syncSegment func(path string) error      // in place of syncPath
+	syncSegment func(path string) error      // in place of fsync.Path
 	pause       time.Duration                // in place of fetchPause
 	mergeRetry  time.Duration                // in place of the constant
 	freeBytes   func() int64                 // in place of the disk's
@@ -123,7 +124,7 @@ func (c *Config) setDefaults() error {
 		c.Rotten = func(error) {}
 	}
 	if c.hooks.syncSegment == nil {
-		c.hooks.syncSegment = syncPath
+		c.hooks.syncSegment = fsync.Path
 	}
 	if c.hooks.syncLogs == nil {
 		c.hooks.syncLogs = syncLogs

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
+
+	"missingos/srv/dc/fsync"
 )
 
 // Until version 0.1 each group had a log of its own (raft-wal) and a file for its vote, in its directory.
@@ -28,7 +30,7 @@ func (s *Shared) Adopt(cfg Config) (Store, error) {
 			return nil, err
 		}
 		// From here on the new log is the group's.
-		if err := errors.Join(os.Rename(old, filepath.Join(cfg.Dir, adoptedDir)), SyncDir(cfg.Dir)); err != nil {
+		if err := errors.Join(os.Rename(old, filepath.Join(cfg.Dir, adoptedDir)), fsync.Path(cfg.Dir)); err != nil {
 			return nil, err
 		}
 	case !errors.Is(err, fs.ErrNotExist):

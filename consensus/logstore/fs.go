@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/fsync"
 )
 
 // FS is the one directory that a shared log lives in. Simulations bring their own, which loses what was not synced.
@@ -38,7 +40,7 @@ func OpenFS(dir string) (FS, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := SyncDir(filepath.Dir(dir)); err != nil {
+	if err := fsync.Path(filepath.Dir(dir)); err != nil {
 		return nil, err
 	}
 	return osFS{dir}, nil
@@ -56,7 +58,7 @@ func (o osFS) Open(name string) (File, error) {
 
 func (o osFS) Rename(from, to string) error { return os.Rename(o.path(from), o.path(to)) }
 func (o osFS) Remove(name string) error     { return os.Remove(o.path(name)) }
-func (o osFS) Sync() error                  { return SyncDir(o.dir) }
+func (o osFS) Sync() error                  { return fsync.Path(o.dir) }
 
 func (o osFS) List() ([]string, error) {
 	entries, err := os.ReadDir(o.dir)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // SharedConfig says where a node's log lives and how much it keeps.
@@ -241,10 +242,7 @@ func (s *Shared) writeOwn(b *batch) {
 	s.callers.Add(1)
 	defer s.callers.Done()
 	if s.writeNextLocked(); s.next != nil && !s.closed {
-		select {
-		case s.wake <- struct{}{}:
-		default:
-		}
+		chans.Wake(s.wake)
 	}
 }
 

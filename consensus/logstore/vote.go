@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+
+	"missingos/srv/dc/fsync"
 )
 
 // Raft's keys of its stable store.
@@ -102,7 +104,7 @@ func decodeVote(b []byte) (voteRecord, error) {
 
 // write makes rec the vote on disk and in memory.
 func (v *Vote) writeLocked(rec voteRecord) error {
-	if err := WriteFile(v.path, rec.encode()); err != nil {
+	if err := fsync.WriteFile(v.path, rec.encode()); err != nil {
 		v.fatal(fmt.Errorf("raft vote %s: %w", filepath.Base(filepath.Dir(v.path)), err))
 		return err
 	}

@@ -147,20 +147,9 @@ func indexLines(st client.KVStat) (lines []synth.Pair) {
 
 // indexObjects returns the member of stat.json, which is an array however many indexes there are.
 func indexObjects(st client.KVStat) []synth.Pair {
-	type object struct {
-		Name       string  `json:"name"`
-		Definition string  `json:"definition"`
-		State      string  `json:"state"`
-		Progress   int     `json:"progress"`
-		Rows       uint64  `json:"rows"`
-		Skipped    uint64  `json:"skipped"`
-		Pending    uint64  `json:"pending"`
-		LagSeconds float64 `json:"lag_seconds"`
-		Error      string  `json:"error,omitempty"`
-	}
-	objects := make([]object, len(st.Indexes))
+	objects := make([]dc.IndexStatus, len(st.Indexes))
 	for i, ix := range st.Indexes {
-		objects[i] = object{
+		objects[i] = dc.IndexStatus{
 			Name: ix.Name, Definition: definition(ix.KVIndex), State: indexState(ix), Progress: ix.Percent,
 			Rows: ix.Rows, Skipped: ix.Skipped, Pending: ix.Pending, LagSeconds: ix.Lag.Seconds(), Error: ix.Failure,
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/span"
 )
 
@@ -78,7 +79,7 @@ func Pipe(ctx context.Context, fn func(ctx context.Context, emit func([]byte) er
 		p.mu.Lock()
 		p.ended, p.err = true, err
 		p.mu.Unlock()
-		wake(p.data)
+		chans.Wake(p.data)
 	}()
 	return p
 }
@@ -106,7 +107,7 @@ func (p *pipe) emit(ctx context.Context, b []byte) error {
 		p.mu.Unlock()
 		b = b[n:]
 		if n > 0 {
-			wake(p.data)
+			chans.Wake(p.data)
 			continue
 		}
 		select {
@@ -130,7 +131,7 @@ func (p *pipe) Next(ctx context.Context) ([]byte, error) {
 		b, ended, err := p.take()
 		switch {
 		case len(b) > 0:
-			wake(p.room)
+			chans.Wake(p.room)
 			return b, nil
 		case ended && err != nil:
 			return nil, err
@@ -154,13 +155,6 @@ func (p *pipe) Ready() bool {
 func (p *pipe) Close() {
 	p.cancel()
 	<-p.done
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // A cursor reads a Source through read(2)s of any size. Reads on one handle are served one at a time; waiting for the turn ends with ctx.

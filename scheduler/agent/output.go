@@ -9,6 +9,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
 
@@ -28,7 +29,7 @@ func (t *task) copyOutput(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		for more := true; more && ctx.Err() == nil; {
-			last, failed := closed(p.Done()), t.gap
+			last, failed := chans.Closed(p.Done()), t.gap
 			if more = t.copyLines(ctx, last); last && (!more || failed && t.gap) {
 				return
 			}

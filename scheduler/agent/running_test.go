@@ -5,6 +5,7 @@ import (
 
 	"missingos/scheduler/driver"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
 
@@ -19,7 +20,7 @@ func (starved) PID() int                       { return 7 }
 func (p starved) OutOfMemory() <-chan struct{} { return p.killed }
 
 func (p starved) OOMNote() string {
-	if closed(p.killed) {
+	if chans.Closed(p.killed) {
 		return "killed"
 	}
 	return ""

@@ -12,6 +12,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
@@ -65,7 +66,7 @@ func (t *task) instruct(change func(*order)) {
 	if t.order.disowned {
 		return
 	}
-	if change(&t.order); t.order.ends() && !closed(t.cancelled) {
+	if change(&t.order); t.order.ends() && !chans.Closed(t.cancelled) {
 		close(t.cancelled)
 	}
 	nudge(t.woken)
@@ -77,19 +78,10 @@ func (t *task) orders() order {
 	return t.order
 }
 
-func closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 func (t *task) tell(o *work.Outcome) {
 	a := t.agent
 	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
-	o.OutOfMemory = closed(t.outOfMemory()) && a.cfg.Format013.Check() == nil
+	o.OutOfMemory = chans.Closed(t.outOfMemory()) && a.cfg.Format013.Check() == nil
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()
@@ -147,7 +139,7 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	turn, yield := context.WithTimeout(ctx, startPatience)
 	defer yield()
 	context.AfterFunc(turn, func() { <-a.starting })
-	if closed(t.cancelled) {
+	if chans.Closed(t.cancelled) {
 		return unbegun
 	}
 	job, err := t.surround(o.as)
@@ -203,7 +195,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	copier.Go(func() { t.copyOutput(ctx) })
 	alive, stop := context.WithCancel(ctx)
 	oom := t.outOfMemory()
-	for started := p.Started(); ctx.Err() == nil && !closed(p.Done()); {
+	for started := p.Started(); ctx.Err() == nil && !chans.Closed(p.Done()); {
 		select {
 		case <-started:
 			started = nil
@@ -222,7 +214,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	}
 	stop()
 	checks.Wait()
-	if ctx.Err() == nil && closed(p.Started()) && (!s.begun || p.Task().Spec.Kind.Endless()) {
+	if ctx.Err() == nil && chans.Closed(p.Started()) && (!s.begun || p.Task().Spec.Kind.Endless()) {
 		t.tellRunning(false, "") // its endpoint does not wait for its output to be copied
 	}
 	if s.watcher != nil {

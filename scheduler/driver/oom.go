@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
 
@@ -82,14 +83,7 @@ func (p *Process) checkMemory() {
 	})
 }
 
-func (p *Process) ranOutOfMemory() bool {
-	select {
-	case <-p.oom.killed:
-		return true
-	default:
-		return false
-	}
-}
+func (p *Process) ranOutOfMemory() bool { return chans.Closed(p.oom.killed) }
 
 func (p *Process) oomReason(subject string) string {
 	return subject + " " + work.RanOutOfMemory + ": its limit is " + work.Memory.Format(p.Task().Spec.Need[work.Memory])

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
@@ -142,10 +143,7 @@ func (p *Process) hear() (vacant bool) {
 			p.silent.Store(n.Silent)
 			return n.Vacant
 		}
-		select {
-		case p.wrote <- struct{}{}:
-		default:
-		}
+		chans.Wake(p.wrote)
 		p.announce(func(e Extension) func(*Process) { return e.Wrote })
 	}
 	return false

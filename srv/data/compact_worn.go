@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -79,10 +80,7 @@ func (w *wornFiles) considerLocked(ino file.Ino, f *wornFile) {
 	}
 	f.pieces, f.freed, f.passing = 0, 0, true
 	w.queue = append(w.queue, pass{ino: ino})
-	select {
-	case w.kick <- struct{}{}:
-	default:
-	}
+	chans.Wake(w.kick)
 }
 
 // next waits for a pass whose turn it is; turned must follow.

@@ -227,7 +227,7 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		default:
 			reached = name
 		}
-		if wide := withoutGrants(c.p); !free && !c.allows(wide, name) {
+		if wide := policy.Unnarrowed(c.p); !free && !c.allows(wide, name) {
 			if at.closed != nil { // the caller is not to learn that path
 				return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
 					"the policy denies it under a name that uid %d cannot reach", c.p.UID)
@@ -264,15 +264,6 @@ func (c *accessCheck) disclose(at location, name string) string {
 		return ""
 	}
 	return name
-}
-
-func withoutGrants(p dc.Principal) dc.Principal {
-	if p.Via != nil && p.Via.Narrowed {
-		via := *p.Via
-		via.Narrowed, via.Only = false, nil
-		p.Via = &via
-	}
-	return p
 }
 
 func (c *accessCheck) allows(p dc.Principal, name string) bool {

@@ -9,6 +9,7 @@ import (
 
 	"missingos/scheduler"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -90,7 +91,7 @@ func (t *term) hold(ctx context.Context, id uint64, beat *work.Heartbeat) {
 	}
 	n := t.broker.Cell.Node(id)
 	if l.heard = time.Now(); t.broker.Measure(n, work.AmountOf(beat.Slack)) {
-		nudge(t.changed)
+		chans.Wake(t.changed)
 	}
 	most := min(holdFor, time.Duration(beat.WaitMs)*time.Millisecond)
 	least := l.ordered.Add(min(most, (time.Duration(len(t.leases)) * perNode).Truncate(10*time.Millisecond)))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/scheduler"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 )
@@ -53,7 +54,7 @@ func (c *Catalog) noteLocked(jobs []*work.Job) {
 		default:
 			continue
 		}
-		nudge(c.changed)
+		chans.Wake(c.changed)
 	}
 }
 

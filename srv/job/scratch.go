@@ -9,6 +9,7 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 	"missingos/storage/command"
 )
@@ -26,7 +27,7 @@ func (t *term) noteScratchLocked(j *work.Job) {
 	}
 	v := t.broker.Cell.Job(j.Id).Versions[j.Version]
 	t.scratches[j.Id] = scratch{strings.TrimPrefix(v.MapReduce.Scratch(j.Id), jobspec.DataPath), placed(v).Principal()}
-	nudge(t.newScratch)
+	chans.Wake(t.newScratch)
 }
 
 // removeScratches ends map/reduce jobs. A task could not clean up after `kill`, or without free capacity.

@@ -11,6 +11,7 @@ import (
 	"missingos/scheduler/broker"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
@@ -167,15 +168,8 @@ func (t *term) post(c *work.Change) {
 	t.inbox.mu.Lock()
 	t.inbox.changes = append(t.inbox.changes, c)
 	t.inbox.mu.Unlock()
-	if nudge(t.changed); c.Litter {
-		nudge(t.litter)
-	}
-}
-
-func nudge(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+	if chans.Wake(t.changed); c.Litter {
+		chans.Wake(t.litter)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"missingos/scheduler"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/storage"
@@ -31,7 +32,7 @@ func (t *term) followRules(ctx context.Context) {
 	auth, ok := t.cfg.Auth.(interface{ Changed() <-chan struct{} })
 	for ok && ctx.Err() == nil {
 		changed := auth.Changed()
-		nudge(t.changed)
+		chans.Wake(t.changed)
 		select {
 		case <-changed:
 		case <-ctx.Done():

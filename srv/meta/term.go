@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -82,12 +83,7 @@ func newBeat(clock int64, req *dcpb.MetaHeartbeatRequest) *beat {
 	return b
 }
 
-func (t *term) wake() {
-	select {
-	case t.woken <- struct{}{}:
-	default:
-	}
-}
+func (t *term) wake() { chans.Wake(t.woken) }
 
 // lead runs one term.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {

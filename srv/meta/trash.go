@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/rpc"
@@ -139,10 +140,7 @@ func (s *Service) tellHome(ctx context.Context, t *term, d *command.MetaDescript
 func (s *Service) noteTrash(events []any) {
 	for _, event := range events {
 		if _, ok := event.(meta.TrashChanged); ok {
-			select {
-			case s.trashChanged <- struct{}{}:
-			default:
-			}
+			chans.Wake(s.trashChanged)
 		}
 	}
 }

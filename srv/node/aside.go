@@ -11,8 +11,9 @@ import (
 	"time"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 	"missingos/storage"
 )
@@ -57,7 +58,7 @@ func (r *replicas) openShard(m *member, rec *dcpb.MetaMapGroup) error {
 		failed = os.Rename(dir, path)
 	}
 	if failed == nil {
-		failed = logstore.SyncDir(m.dir)
+		failed = fsync.Path(m.dir)
 	}
 	if failed != nil {
 		return errors.Join(err, failed)
@@ -108,14 +109,7 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 	return err
 }
 
-func (m *member) isReady() bool {
-	select {
-	case <-m.ready:
-		return true
-	default:
-		return false
-	}
-}
+func (m *member) isReady() bool { return chans.Closed(m.ready) }
 
 // rebuild has a damaged replica fetched again from another, and tells whether there is another.
 func (r *replicas) rebuild(m *member, cause error) bool {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
@@ -71,7 +72,7 @@ func (n *Node) openCerts() {
 	n.certs, n.small.Peers = c, c.inbound
 	n.id.SetRoster(pki.Roster{
 		KeyHash: n.directory.keyHash, Worker: n.directory.isWorker, Now: n.clock.now,
-		Outdated: func(peer pki.Terms) { c.newer.Store(&peer); signal(c.wake) },
+		Outdated: func(peer pki.Terms) { c.newer.Store(&peer); chans.Wake(c.wake) },
 	})
 	dcpb.RegisterRenewalServer(daemonServices{n.joins, n.id.Node}, renewalServer{certs: c})
 	n.metrics.registry.MustRegister(c.failures, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
@@ -119,7 +120,7 @@ func (c *certs) report() *dcpb.CertReport {
 		c.closeToAllButMembers() // by a map of at least that version
 	}
 	if c.needed() {
-		signal(c.wake)
+		chans.Wake(c.wake)
 	} else if c.n.directory.fresh(mapFreshness) {
 		c.failing.Store(nil)
 	}
@@ -131,15 +132,7 @@ func (c *certs) report() *dcpb.CertReport {
 // hear takes the epoch from the reply to a heartbeat.
 func (c *certs) hear(epoch uint64) {
 	if c.epoch.Store(epoch); epoch > c.n.id.Certificate().Epoch {
-		signal(c.wake)
-	}
-}
-
-// signal leaves a token in a channel that holds one.
-func signal(tokens chan<- struct{}) {
-	select {
-	case tokens <- struct{}{}:
-	default:
+		chans.Wake(c.wake)
 	}
 }
 
@@ -276,7 +269,7 @@ func (c *certs) use(next *pki.Certificate) error {
 	before := c.n.id.Certificate()
 	c.n.id.Use(next)
 	if next.Epoch > before.Epoch {
-		defer signal(c.entered)
+		defer chans.Wake(c.entered)
 		firstPhase := !before.KeysOnly && next.Authority().Fingerprint == before.Authority().Fingerprint
 		if firstPhase || next.Epoch == before.Epoch+1 {
 			c.closeToAllButMembers()

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
@@ -87,10 +88,7 @@ func (c *clock) now() time.Time {
 	}
 	if theirs := c.agreed.Add(c.steady()); at.Sub(theirs).Abs() > clockTolerance {
 		at = theirs
-		select {
-		case c.kick <- struct{}{}:
-		default:
-		}
+		chans.Wake(c.kick)
 	}
 	if at.After(c.last) {
 		c.last = at

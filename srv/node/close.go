@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // A phase is one step of Close. Within a phase, what was opened last is closed first.
@@ -55,15 +56,8 @@ func (n *Node) Close(ctx context.Context) error {
 
 // join waits for goroutines.
 func join(ctx context.Context, loops *sync.WaitGroup) error {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		loops.Wait()
-	}()
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
+	if abandoned, _ := chans.Await(ctx, 0, func() error { loops.Wait(); return nil }); abandoned {
 		return dc.Errorf(dc.Unavailable, "close", "", "background work is still running")
 	}
+	return nil
 }

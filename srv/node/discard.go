@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 )
 
@@ -135,5 +135,5 @@ func (r *replicas) discardState(ctx context.Context, m *member) error {
 	if err := os.Rename(filepath.Join(m.dir, "shard"), filepath.Join(m.dir, discardedDir)); err != nil {
 		return err
 	}
-	return logstore.SyncDir(m.dir) // openShard removes it
+	return fsync.Path(m.dir) // openShard removes it
 }

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -30,10 +31,7 @@ func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
 	}
 	if reply.Reset_ || reply.Map.Version > d.version {
 		if reply.Reset_ || d.neededAtStartLocked(reply.Map) {
-			select {
-			case d.urgent <- struct{}{}:
-			default:
-			}
+			chans.Wake(d.urgent)
 		}
 		d.mergeLocked(reply.Map)
 		close(d.changed)

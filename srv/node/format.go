@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/tree"
@@ -152,10 +153,7 @@ func (f *format) prepare(v dc.Version) error {
 	defer f.mu.Unlock()
 	f.attempts++
 	f.preparedFor = later(f.preparedFor, v)
-	select {
-	case f.prepared <- struct{}{}:
-	default:
-	}
+	chans.Wake(f.prepared)
 	return f.recordLocked(f.directory.finalizedTo())
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/longlock"
 	"missingos/srv/pki"
@@ -161,10 +162,7 @@ func (g *greeter) obey(peer dc.NodeID, v *dcpb.Verdict) error {
 		return err
 	}
 	if !g.history.covers(v.Seen) && g.accusation.CompareAndSwap(nil, &accusation{peer, v.Seen}) {
-		select {
-		case g.accused <- struct{}{}:
-		default:
-		}
+		chans.Wake(g.accused)
 	}
 	// The accusation may have been another peer's, and may end at any moment: covers has the last word.
 	if g.accusation.Load() != nil || !g.history.covers(v.Seen) {

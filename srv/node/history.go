@@ -17,8 +17,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 )
 
@@ -101,7 +101,7 @@ func (h *history) change(edit func(*dcpb.History) bool) error {
 	}
 	b, err := proto.Marshal(next)
 	if err == nil {
-		err = logstore.WriteFile(h.path, withChecksum(b))
+		err = fsync.WriteFile(h.path, withChecksum(b))
 	}
 	if err != nil {
 		return dc.Wrap(err, "write history", h.path)

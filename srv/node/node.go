@@ -19,6 +19,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
@@ -421,19 +422,16 @@ func (n *Node) serveAdmin() error {
 
 // stopServer ends a server and its handlers; ctx bounds the wait for them.
 func stopServer(ctx context.Context, stops ...func()) error {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
+	abandoned, _ := chans.Await(ctx, 0, func() error {
 		for _, stop := range stops {
 			stop()
 		}
-	}()
-	select {
-	case <-done:
 		return nil
-	case <-ctx.Done():
+	})
+	if abandoned {
 		return dc.Errorf(dc.Unavailable, "stop server", "", "requests are still running")
 	}
+	return nil
 }
 
 // ID is the node's id.

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 )
 
@@ -40,7 +40,7 @@ func openPeerMarks(dir string, log *slog.Logger) (*peerMarks, error) {
 	if err != nil {
 		return nil, dc.Wrap(err, "open marks", path)
 	}
-	if err := logstore.SyncDir(dir); err != nil {
+	if err := fsync.Path(dir); err != nil {
 		return nil, errors.Join(dc.Wrap(err, "open marks", path), f.Close())
 	}
 	return &peerMarks{file: f, log: log, marks: map[dc.NodeID]*dcpb.Mark{}}, nil

@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/longlock"
 	"missingos/srv/replica"
@@ -239,7 +239,7 @@ func (r *replicas) destroy(ctx context.Context, g dc.GroupID) error {
 	if err := os.Rename(m.dir, gone); err != nil {
 		return dc.Wrap(err, "destroy replica", g.String())
 	}
-	if err := logstore.SyncDir(r.dir); err != nil { // before the log forgets the group's vote
+	if err := fsync.Path(r.dir); err != nil { // before the log forgets the group's vote
 		return dc.Wrap(err, "destroy replica", g.String())
 	}
 	r.log.Info("replica destroyed", "group", g.String())

@@ -10,10 +10,10 @@ import (
 	"syscall"
 	"time"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/auth/authclient"
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/retry"
 	"missingos/srv/pki"
@@ -87,7 +87,7 @@ func (n *Node) resetAdmin(ctx context.Context) {
 	default:
 		n.log.Error("reset-admin has failed; stop the node and run it again", "user", reset.User, "err", err)
 	}
-	if err := errors.Join(os.Remove(path), logstore.SyncDir(n.cfg.Dir)); err != nil {
+	if err := errors.Join(os.Remove(path), fsync.Path(n.cfg.Dir)); err != nil {
 		n.log.Error("cannot remove the request of reset-admin, so the next run repeats it", "path", path, "err", err)
 	}
 }

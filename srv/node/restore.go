@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/meta"
 	"missingos/srv/node/internal/staging"
 	"missingos/srv/pki"
@@ -119,7 +119,7 @@ func (r *Restoring) Seed(g dc.GroupID, at storage.Mark) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(logstore.SyncDir(r.groupDir(g)), logstore.SyncDir(filepath.Dir(r.groupDir(g))))
+	return errors.Join(fsync.Path(r.groupDir(g)), fsync.Path(filepath.Dir(r.groupDir(g))))
 }
 
 // Finish makes the directory a node's, once all groups are seeded and the blocks are stored.

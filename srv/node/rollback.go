@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 )
@@ -203,7 +203,7 @@ func (n *Node) quarantine(g dc.GroupID) error {
 	} else if err := os.RemoveAll(r.path(g)); err != nil { // it must not displace the state that is kept
 		return dc.Wrap(err, "quarantine", g.String())
 	}
-	if err := logstore.SyncDir(r.dir); err != nil {
+	if err := fsync.Path(r.dir); err != nil {
 		return dc.Wrap(err, "quarantine", g.String())
 	}
 	if err := r.host.Drop(g); err != nil {
@@ -231,7 +231,7 @@ func (r *replicas) mayHaveLost(g dc.GroupID) bool {
 func (r *replicas) markLost(g dc.GroupID) error {
 	err := consensus.MarkLost(filepath.Join(r.path(g), "raft"))
 	if err == nil {
-		err = errors.Join(logstore.SyncDir(r.path(g)), logstore.SyncDir(r.dir))
+		err = errors.Join(fsync.Path(r.path(g)), fsync.Path(r.dir))
 	}
 	return dc.Wrap(err, "mark replica as lost", g.String())
 }

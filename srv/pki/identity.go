@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // Files of an identity, in the node's directory.
@@ -252,18 +253,9 @@ func WriteFile(path string, data []byte) error {
 		err = os.Rename(f.Name(), path)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = fsync.Path(filepath.Dir(path))
 	}
 	return dc.Wrap(err, "write", path)
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
 }
 
 // readPEM gives the blocks of a file, at least one, all of the given type.

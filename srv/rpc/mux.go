@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // Small calls between two nodes share a connection of their own, a wire (wire.go). A gRPC call costs HTTP/2 headers, a stream's state, and
@@ -291,7 +292,7 @@ func (l *link) call(ctx context.Context, method string, in proto.Message, size i
 		runtime.Gosched()
 	}
 	if l.pass(muxDirect) { // what has gathered meanwhile is not this caller's to wait for
-		signal(l.wake)
+		chans.Wake(l.wake)
 	}
 	return id, answer, true
 }
@@ -332,13 +333,6 @@ func appendBody[S ~string | ~[]byte](b []byte, s S) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // cancel forgets a call whose caller has given up.
 func (l *link) cancel(id uint64) {
 	l.mu.Lock()
@@ -350,7 +344,7 @@ func (l *link) cancel(id uint64) {
 	begin := len(l.out)
 	l.out = binary.AppendUvarint(append(l.out, frameCancel), id)
 	l.queued += uint64(len(l.out) - begin)
-	signal(l.wake)
+	chans.Wake(l.wake)
 }
 
 // answered hands out the answers of one message.

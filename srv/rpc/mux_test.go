@@ -27,6 +27,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // testTLS gives settings under which both sides show a certificate, and believe any.
@@ -195,7 +196,7 @@ func TestABrokenWireIsUnavailableAndOpensAgain(t *testing.T) {
 	}
 	l.mu.Lock()
 	l.out = append(l.out, 0xff, 0xff, 0xff) // damage
-	signal(l.wake)
+	chans.Wake(l.wake)
 	l.mu.Unlock()
 	if got := FromStatus(<-answer); !errors.Is(got, dc.Unavailable) {
 		t.Errorf("got %v, want unavailable", got)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 )
 
@@ -98,12 +99,7 @@ func (c *Copier) Run(ctx context.Context) {
 }
 
 // Wake tells Run that a file has been sealed, or that the retention has changed. It does not block.
-func (c *Copier) Wake() {
-	select {
-	case c.woken <- struct{}{}:
-	default:
-	}
-}
+func (c *Copier) Wake() { chans.Wake(c.woken) }
 
 // Status does not block.
 func (c *Copier) Status() Status {

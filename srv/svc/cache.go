@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
@@ -108,7 +109,7 @@ func (c *Cache) want(name string, change func(*interest)) {
 			c.evictLocked()
 		}
 		c.wanted[name] = &interest{}
-		notify(c.reopen)
+		chans.Wake(c.reopen)
 	}
 	change(c.wanted[name])
 }

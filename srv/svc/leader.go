@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -145,7 +146,7 @@ func (l *leader) watch(names []string) *watcher {
 		}
 		l.watchers[name][w] = true
 	}
-	notify(l.watched)
+	chans.Wake(l.watched)
 	return w
 }
 
@@ -165,7 +166,7 @@ func (l *leader) tellLocked(name string) {
 		for w := range l.watchers[key] {
 			if w.dirty != nil {
 				w.dirty[name] = true
-				notify(w.changed)
+				chans.Wake(w.changed)
 			}
 		}
 	}
@@ -308,12 +309,5 @@ func (l *leader) withdrawLocked(node dc.NodeID, a *announcement, kept map[string
 		}
 		r.shown = nil
 		l.tellLocked(name)
-	}
-}
-
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -71,7 +72,7 @@ func (r *Registrar) Register(ctx context.Context, name string, port uint32) (end
 		}
 	}
 	e := &entry{name: name, port: port, by: by}
-	defer notify(r.changed) // also after an error, which leaves open what the leader has
+	defer chans.Wake(r.changed) // also after an error, which leaves open what the leader has
 	if err := r.announce(ctx, e); err != nil {
 		return nil, err
 	}
@@ -79,7 +80,7 @@ func (r *Registrar) Register(ctx context.Context, name string, port uint32) (end
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.entries = slices.DeleteFunc(r.entries, func(other *entry) bool { return other == e })
-		notify(r.changed)
+		chans.Wake(r.changed)
 	}, nil
 }
 

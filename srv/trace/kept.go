@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
@@ -57,10 +58,7 @@ func (k *keptOps) add(op *span.Op) {
 		*list = (*list)[1:]
 	}
 	*list = append(*list, kept)
-	select {
-	case k.added <- struct{}{}:
-	default:
-	}
+	chans.Wake(k.added)
 }
 
 func (k *keptOps) all() []*keptOp {

@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/fsync"
 )
 
 const (
@@ -120,7 +121,7 @@ func (s *Store) writeIdentity(magic uint64) error {
 	out = binary.LittleEndian.AppendUint64(out, s.salt)
 	out = binary.LittleEndian.AppendUint32(out, s.boot)
 	out = binary.LittleEndian.AppendUint32(out, crc32.Checksum(out, castagnoli))
-	return replaceFile(filepath.Join(s.cfg.Dir, identityName), out)
+	return fsync.WriteFile(filepath.Join(s.cfg.Dir, identityName), out)
 }
 
 // scan takes in the records from seg.end on, verifying their data, makes them durable, and leaves end after the last of them.
@@ -237,7 +238,7 @@ func (s *Store) checkpoint() error {
 		return err
 	}
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-	return replaceFile(filepath.Join(s.cfg.Dir, checkpointName), b)
+	return fsync.WriteFile(filepath.Join(s.cfg.Dir, checkpointName), b)
 }
 
 // loadCheckpoint fills the index and tells how far each segment has been taken in. Without a checkpoint it does nothing.
@@ -274,32 +275,4 @@ func (s *Store) loadCheckpoint() (map[uint32]int64, error) {
 		s.index[id] = p
 	}
 	return taken, nil
-}
-
-// replaceFile writes a file so that after a crash there is the old or the new content, whole.
-func replaceFile(path string, data []byte) error {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/fsync"
 )
 
 const (
@@ -335,7 +336,7 @@ func (s *Store) newSegmentLocked() error {
 	if err != nil {
 		return err
 	}
-	if err := syncDir(s.cfg.Dir); err != nil {
+	if err := fsync.Path(s.cfg.Dir); err != nil {
 		return errors.Join(err, f.Close())
 	}
 	s.active = &segment{number: n, f: f, writing: map[int64]bool{}}

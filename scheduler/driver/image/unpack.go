@@ -3,7 +3,6 @@ package image
 import (
 	"archive/tar"
 	"bufio"
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -21,6 +20,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/magic"
 )
 
 // An unpacker writes below a root that nobody else can reach.
@@ -69,10 +69,10 @@ func (u *unpacker) archive(from fs.FS, name string, sum io.Writer) error {
 }
 
 func decompress(r *bufio.Reader) (io.ReadCloser, error) {
-	switch magic, _ := r.Peek(4); {
-	case bytes.HasPrefix(magic, []byte("\x1f\x8b")):
+	switch head, _ := r.Peek(magic.Bytes); magic.Of(head) {
+	case magic.Gzip:
 		return gzip.NewReader(r)
-	case string(magic) == "\x28\xb5\x2f\xfd":
+	case magic.Zstd:
 		d, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128*dc.MiB))
 		if err != nil {
 			return nil, err

@@ -13,46 +13,25 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/ulikunitz/xz"
+
+	"missingos/srv/dc/magic"
 )
 
-// magicBytes is how much of a file tells its format.
-const magicBytes = 10
-
-// sampleBytes is how much of it tells how its lines end.
+// sampleBytes is how much of a file tells how its lines end.
 const sampleBytes = 4096
 
-// A format is how the text of an input file is stored.
-type format int
+// gzipDeflate is gzip's only method of compression.
+const gzipDeflate = 8
 
-const (
-	plainFormat format = iota
-	gzipFormat
-	zstdFormat
-	bzip2Format
-	xzFormat
-)
-
-func hasPrefix(head []byte, magic string) bool { return bytes.HasPrefix(head, []byte(magic)) }
-
-func (j *Job) formatOf(head []byte) format {
-	switch {
-	case hasPrefix(head, "\x1f\x8b\x08"):
-		return gzipFormat
-	case hasPrefix(head, "\x28\xb5\x2f\xfd"),
-		len(head) > 0 && head[0]&0xf0 == 0x50 && hasPrefix(head[1:], "\x2a\x4d\x18"): // pzstd's skippable frame
-		return zstdFormat
-	case isBzip2(head) && j.unpackAll:
-		return bzip2Format
-	case hasPrefix(head, "\xfd7zXZ\x00") && j.unpackAll:
-		return xzFormat
+// formatOf returns how the job unpacks a file that begins with head.
+func (j *Job) formatOf(head []byte) magic.Format {
+	switch format := magic.Of(head); {
+	case format == magic.Gzip && bytes.HasPrefix(head[2:], []byte{gzipDeflate}), format == magic.Zstd:
+		return format
+	case (format == magic.Bzip2 || format == magic.XZ) && j.unpackAll:
+		return format
 	}
-	return plainFormat
-}
-
-// isBzip2 also checks the magic number of the first block or of the end, since a text may begin with "BZh".
-func isBzip2(head []byte) bool {
-	return len(head) >= magicBytes && hasPrefix(head, "BZh") &&
-		(hasPrefix(head[4:], "1AY&SY") || hasPrefix(head[4:], "\x17\x72\x45\x38\x50\x90"))
+	return magic.None
 }
 
 var (
@@ -84,8 +63,10 @@ func (j *Job) mapperUnpacks() bool {
 
 // foreignFormat names a format that is not unpacked, and in which a mapper would not find the lines.
 func foreignFormat(head []byte) string {
+	if magic.Of(head) == magic.Zip {
+		return "a zip archive"
+	}
 	for _, f := range []struct{ magic, name string }{
-		{"PK\x03\x04", "a zip archive"},
 		{"7z\xbc\xaf\x27\x1c", "a 7z archive"},
 		{"Rar!\x1a\x07", "a rar archive"},
 		{"\x04\x22\x4d\x18", "compressed with lz4"},
@@ -97,7 +78,7 @@ func foreignFormat(head []byte) string {
 		{"\xff\xfe", "text in UTF-16"},
 		{"\xfe\xff", "text in UTF-16"},
 	} {
-		if hasPrefix(head, f.magic) {
+		if bytes.HasPrefix(head, []byte(f.magic)) {
 			return f.name
 		}
 	}
@@ -110,15 +91,15 @@ func foreignFormat(head []byte) string {
 // An unpacker reads one file after the other.
 type unpacker struct{ zstd *zstd.Decoder }
 
-func (u *unpacker) open(f format, raw *bufio.Reader) (_ io.Reader, err error) {
+func (u *unpacker) open(f magic.Format, raw *bufio.Reader) (_ io.Reader, err error) {
 	switch f {
-	case gzipFormat:
+	case magic.Gzip:
 		return gzip.NewReader(raw)
-	case bzip2Format:
+	case magic.Bzip2:
 		return bzip2.NewReader(raw), nil
-	case xzFormat:
+	case magic.XZ:
 		return openXZ(raw)
-	case zstdFormat:
+	case magic.Zstd:
 		if u.zstd == nil {
 			if u.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1)); err != nil {
 				return nil, err

@@ -13,6 +13,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/klauspost/compress/zstd"
 	"github.com/ulikunitz/xz"
+
+	"missingos/srv/dc/magic"
 )
 
 func gzipped(text string) string {
@@ -218,7 +220,7 @@ func TestDamagedOrChangedInputFails(t *testing.T) {
 	r.unpackAll = true
 	for _, packed := range []string{gzipped("a\nb\n"), zstded("a\nb\n"), xzed("a\nb\n"), bzipped} {
 		for size := 4; size < len(packed); size++ {
-			if r.formatOf([]byte(packed[:min(size, magicBytes)])) == plainFormat { // less than its magic number
+			if r.formatOf([]byte(packed[:min(size, magic.Bytes)])) == magic.None { // less than its magic number
 				continue
 			}
 			r.write("in/a", packed[:size])

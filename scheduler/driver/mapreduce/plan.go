@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/magic"
 	"missingos/srv/dc/pathname"
 )
 
@@ -149,11 +150,11 @@ func (p *planner) isCompressed(in input) (bool, error) {
 		return false, inputError(in.name, err)
 	}
 	defer f.Close()
-	head := make([]byte, min(magicBytes, in.size))
+	head := make([]byte, min(magic.Bytes, in.size))
 	if _, err := io.ReadFull(f, head); err != nil {
 		return false, inputError(in.name, err)
 	}
-	return p.formatOf(head) != plainFormat, nil
+	return p.formatOf(head) != magic.None, nil
 }
 
 // report is the output of task 0, for the job's log and for [ParseReport].

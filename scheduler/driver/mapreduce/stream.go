@@ -8,6 +8,8 @@ import (
 	"io"
 	"math"
 	"os"
+
+	"missingos/srv/dc/magic"
 )
 
 // A stream reads the unpacked input between two cuts. One Read returns bytes of one file only.
@@ -101,7 +103,7 @@ func (s *stream) openPiece() (err error) {
 		return err
 	}
 	format := s.job.formatOf(head)
-	if name := foreignFormat(head); name != "" && format == plainFormat && s.foreign == "" {
+	if name := foreignFormat(head); name != "" && format == magic.None && s.foreign == "" {
 		s.foreign = printable(s.in.name) + " seems to be " + name
 	}
 	if s.unpacked, err = s.unpacker.open(format, s.raw); err == io.EOF {

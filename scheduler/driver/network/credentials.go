@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/scheduler/driver/proxy"
+	"missingos/srv/dc/chans"
 	"missingos/srv/pki"
 )
 
@@ -73,7 +74,7 @@ func (all *credentials) request(ctx context.Context, job uint64, into *proxy.Cre
 }
 
 func (c *credential) due() bool {
-	return closed(c.done) && c.err != nil || closed(c.renewed) || !time.Now().Before(c.renewAt)
+	return chans.Closed(c.done) && c.err != nil || chans.Closed(c.renewed) || !time.Now().Before(c.renewAt)
 }
 
 func (c *credential) awaitRenewal(ctx context.Context) {
@@ -81,14 +82,5 @@ func (c *credential) awaitRenewal(ctx context.Context) {
 	case <-time.After(time.Until(c.renewAt)):
 	case <-c.renewed:
 	case <-ctx.Done():
-	}
-}
-
-func closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"missingos/scheduler/driver/mapreduce"
 	"missingos/scheduler/driver/proxy"
+	"missingos/srv/dc/chans"
 )
 
 const (
@@ -174,10 +175,7 @@ func (s *shim) obey(o Order) {
 		if s.setLease(o.Deadline); first && s.giveUp == nil {
 			go s.live()
 		}
-		select {
-		case s.renewed <- struct{}{}:
-		default:
-		}
+		chans.Wake(s.renewed)
 	}
 	switch {
 	case o.Curtail > 0 && o.Curtail < s.deadline:
@@ -275,12 +273,7 @@ func (s *shim) tell(n News) bool {
 	return c != nil && (n.Started || n.Exit != nil) && c.Send(n) == nil
 }
 
-func (s *shim) nudge() {
-	select {
-	case s.wrote <- struct{}{}:
-	default:
-	}
-}
+func (s *shim) nudge() { chans.Wake(s.wrote) }
 
 // announce tells the daemon that the task has started, and whenever there may be new output.
 func (s *shim) announce() {

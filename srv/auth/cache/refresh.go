@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -33,10 +34,7 @@ func (c *Cache) Hear(sent time.Time, r *dcpb.MetaHeartbeatReply) {
 		}
 	case c.behind || c.unsaved || r.AuthVersion != s.rulesVersion || s.logins == nil,
 		!sameLogins && (r.LoginsVersion != 0 || len(s.logins) > 0):
-		select {
-		case c.wake <- struct{}{}:
-		default:
-		}
+		chans.Wake(c.wake)
 	case r.AuthConfirmed && sameLogins && sent.After(s.confirmed):
 		s.confirmed = sent
 		c.publishLocked(&s, false)

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 const (
@@ -95,12 +96,7 @@ func makeDirs(path string) error {
 }
 
 func syncDir(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := f.Sync(); !errors.Is(err, unix.EINVAL) { // which some network filesystems answer for a directory
+	if err := fsync.Path(path); !errors.Is(err, unix.EINVAL) { // which some network filesystems answer for a directory
 		return err
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 )
 
 // A Store holds objects. Its methods are safe for concurrent use.
@@ -69,17 +70,9 @@ const abandonAfter = 7 * time.Second
 // AbandonIfStuck runs work, and returns without it if it has not ended soon after ctx. The process must then exit. No
 // context ends a call on a disk or a network filesystem that hangs, and a backup survives a kill at any point.
 func AbandonIfStuck(ctx context.Context, work func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- work() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-	}
-	select {
-	case err := <-done:
-		return err
-	case <-time.After(abandonAfter):
+	abandoned, err := chans.Await(ctx, abandonAfter, work)
+	if abandoned {
 		return errors.New("interrupted while a disk or a server did not answer; run the command again")
 	}
+	return err
 }

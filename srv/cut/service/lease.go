@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
@@ -138,12 +139,7 @@ func (m *Member) noteRunning(running bool) {
 	}
 }
 
-func (m *Member) notify() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
-}
+func (m *Member) notify() { chans.Wake(m.changed) }
 
 // Retain tells whether a block that is to be deleted must stay for a cut. If so, [Member.Run] has it deleted later.
 func (m *Member) Retain(id file.BlockID) bool {

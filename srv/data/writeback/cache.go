@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/policy"
 )
@@ -136,9 +137,4 @@ func (c *Cache) asNode(ctx context.Context) context.Context {
 	return dc.WithPrincipal(ctx, dc.System(c.cfg.Node))
 }
 
-func nudge(kick chan<- struct{}) {
-	select {
-	case kick <- struct{}{}:
-	default:
-	}
-}
+func nudge(kick chan<- struct{}) { chans.Wake(kick) }

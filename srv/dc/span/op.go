@@ -5,6 +5,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"missingos/srv/dc/chans"
 )
 
 // An Op is one FUSE request that has been answered.
@@ -99,10 +101,7 @@ func (w *Watcher) offer(op *Op) bool {
 		return false
 	}
 	if w.queue = append(w.queue, *op); len(w.queue) == 1 || len(w.queue) == w.limit/4 {
-		select {
-		case w.ready <- struct{}{}:
-		default:
-		}
+		chans.Wake(w.ready)
 	}
 	return true
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 )
@@ -27,7 +28,7 @@ func (l *Leader) Note(j *work.Job) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.noted[j.Id] = j
-	wake(l.woken)
+	chans.Wake(l.woken)
 }
 
 func (l *Leader) takeNoted() (noted map[uint64]*work.Job) {
@@ -111,11 +112,4 @@ func (l *Leader) rearm(ctx context.Context, j *work.Job) {
 		}
 	}
 	_ = l.replace(ctx, j, list) // at worst an old version causes one more hit
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"missingos/scheduler/agent"
 	"missingos/scheduler/driver"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/debug"
 	"missingos/srv/debug/when/whenpb"
 	"missingos/srv/guard"
@@ -32,7 +33,7 @@ func NewNode(env *tree.Env, local *debug.Node, warn func(t *driver.Task, text st
 	n := &Node{env: env, debug: local, warn: warn, tasks: map[*driver.Process]*task{}}
 	local.Driver.Extend(driver.Extension{Wrote: func(p *driver.Process) {
 		if t := n.find(p); t != nil {
-			wake(t.wrote)
+			chans.Wake(t.wrote)
 		}
 	}})
 	return n

@@ -13,6 +13,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -184,7 +185,7 @@ func (t *task) run(ctx context.Context) {
 			t.report(ctx, m)
 		case <-t.wrote:
 			if t.matchOutput(false) {
-				wake(t.wrote)
+				chans.Wake(t.wrote)
 			}
 		case <-t.closing:
 			for len(t.matches) > 0 {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -81,7 +82,7 @@ func (h *daemonHandler) queue(ctx context.Context, r slog.Record) {
 	d := h.daemon
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	defer wake(d.woken)
+	defer chans.Wake(d.woken)
 	if d.queued.Bytes() >= maxQueuedBytes {
 		d.dropped++
 		return

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/rate"
 	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
@@ -164,7 +165,7 @@ func (l *losses) add(key loss, lines uint64) {
 		key.origin.Source = "syslog:others"
 	}
 	l.lines[key] += lines
-	wake(l.woken)
+	chans.Wake(l.woken)
 }
 
 // reportLosses writes at most one report a second for each sender and reason.

@@ -248,10 +248,3 @@ func (s *Service) admitReader(uid uint32) (done func(), err error) {
 		}
 	}), nil
 }
-
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

@@ -10,6 +10,7 @@ import (
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/logs"
 	"missingos/srv/logs/store"
@@ -98,7 +99,7 @@ func (c *Collector) tell(name string, n news) {
 	if !c.news[name].ended {
 		c.news[name] = n
 	}
-	wake(c.woken)
+	chans.Wake(c.woken)
 }
 
 // Run first catches up with what was written without a daemon, and then waits for news.

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"os"
 	"path/filepath"
+
+	"missingos/srv/dc/fsync"
 )
 
 const settingsName = "settings"
@@ -32,5 +34,5 @@ func SaveSettings(dir string, settings []byte) error {
 	if err := os.Rename(f.Name(), path); err != nil {
 		return err
 	}
-	return syncDir(dir)
+	return fsync.Path(dir)
 }

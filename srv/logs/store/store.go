@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/segment"
 )
 
@@ -188,7 +189,7 @@ func (s *Store) newOpen(first int64) *segmentFile {
 // rotate replaces the journal by one that holds only the marks and the head.
 func (s *Store) rotate() error {
 	if s.file != nil {
-		if err := cmp.Or(s.file.Sync(), syncDir(s.cfg.Dir)); err != nil {
+		if err := cmp.Or(s.file.Sync(), fsync.Path(s.cfg.Dir)); err != nil {
 			return err
 		}
 	}
@@ -257,7 +258,7 @@ func (s *Store) seal() error {
 	s.mu.Unlock()
 	s.expire()
 	s.cfg.Sealed()
-	if err := syncDir(s.cfg.Dir); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := fsync.Path(s.cfg.Dir); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return s.rotate()
@@ -311,7 +312,7 @@ func (s *Store) Sync() error {
 	if s.closed || s.journal == nil {
 		return nil
 	}
-	return cmp.Or(s.journal.Sync(), syncDir(s.cfg.Dir))
+	return cmp.Or(s.journal.Sync(), fsync.Path(s.cfg.Dir))
 }
 
 // Close leaves the head in the journal.
@@ -408,13 +409,4 @@ func (s *Store) openFile(_ context.Context, f segment.File) (io.ReaderAt, error)
 		return nil, err
 	}
 	return file, nil
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return dir.Sync()
 }

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 )
 
 // A restore builds the node in stagingDir and then moves its entries up. restoreMark exists from before the first
@@ -75,7 +75,7 @@ func clearRestore(dir, mount string) error {
 	if err != nil {
 		return err
 	}
-	return logstore.SyncDir(dir)
+	return fsync.Path(dir)
 }
 
 // Begin marks dir, and returns an empty directory in it for the new content.
@@ -84,7 +84,7 @@ func Begin(dir, mount string) (stage string, _ error) {
 		return "", err
 	}
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, restoreMark), nil, 0o600),
-		logstore.SyncDir(dir)); err != nil {
+		fsync.Path(dir)); err != nil {
 		return "", err
 	}
 	stage = filepath.Join(dir, stagingDir)
@@ -114,10 +114,10 @@ func Commit(dir string) error {
 		names = append(names, e.Name())
 	}
 	next := filepath.Join(stage, restoreMark)
-	if err := logstore.WriteFile(next, []byte(strings.Join(names, "\n"))); err != nil {
+	if err := fsync.WriteFile(next, []byte(strings.Join(names, "\n"))); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Rename(next, mark), logstore.SyncDir(dir)); err != nil {
+	if err := errors.Join(os.Rename(next, mark), fsync.Path(dir)); err != nil {
 		return err
 	}
 	for _, name := range names {
@@ -125,8 +125,8 @@ func Commit(dir string) error {
 			return err
 		}
 	}
-	if err := errors.Join(os.Remove(stage), logstore.SyncDir(dir)); err != nil {
+	if err := errors.Join(os.Remove(stage), fsync.Path(dir)); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(mark), logstore.SyncDir(dir))
+	return errors.Join(os.Remove(mark), fsync.Path(dir))
 }

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/consensus"
-	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/dc/fsync"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
 	"missingos/storage"
@@ -48,7 +48,7 @@ func (s *Survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) erro
 	}
 	if err == nil {
 		dir := s.node.Replica(g).Dir
-		err = errors.Join(logstore.SyncDir(dir), logstore.SyncDir(filepath.Dir(dir)))
+		err = errors.Join(fsync.Path(dir), fsync.Path(filepath.Dir(dir)))
 	}
 	if err == nil {
 		err = s.cfg.Host.Force(g, s.raftDir(g), to)
