@@ -20,7 +20,7 @@ import (
 )
 
 func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	trees := []string{"kv", "lock", "topics", "data"}
@@ -70,7 +70,7 @@ func startWriters(t *testing.T, c *cluster, trees []string) (stop func() *ledger
 	t.Helper()
 	var mounts []string
 	for n := 1; n <= nodes; n++ {
-		mounts = append(mounts, c.mount(n))
+		mounts = append(mounts, c.Mount(n))
 	}
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), writersEnv+"="+strings.Join(mounts, ":")+"::"+strings.Join(trees, ":"))
@@ -111,7 +111,7 @@ func startWriters(t *testing.T, c *cluster, trees []string) (stop func() *ledger
 func prepare(t *testing.T, c *cluster, trees []string) {
 	t.Helper()
 	for _, tree := range trees {
-		dirs := []string{filepath.Join(c.mount(1), tree, "chaos")}
+		dirs := []string{filepath.Join(c.Mount(1), tree, "chaos")}
 		if tree != "topics" {
 			dirs = append(dirs, filepath.Join(dirs[0], "one"))
 		}
@@ -133,7 +133,7 @@ func prepare(t *testing.T, c *cluster, trees []string) {
 func nemesis(ctx context.Context, t *testing.T, c *cluster, r *rand.Rand, rounds int) {
 	begin := time.Now()
 	do := func(verb string, node int) {
-		out, err := c.dcctl("local", verb, strconv.Itoa(node))
+		out, err := c.Dcctl("local", verb, strconv.Itoa(node))
 		t.Logf("%6.1fs %s n%d", time.Since(begin).Seconds(), verb, node)
 		if err != nil && ctx.Err() == nil {
 			t.Errorf("local %s %d: %v\n%s\n%s", verb, node, err, out, c.state())
@@ -167,7 +167,7 @@ func (l *ledger) check(t *testing.T, c *cluster, tree string) {
 	t.Helper()
 	var first map[string]int
 	for n := 1; n <= nodes; n++ {
-		ids, err := found(c.mount(n), tree)
+		ids, err := found(c.Mount(n), tree)
 		if err != nil {
 			t.Errorf("%s on n%d: %v\n%s", tree, n, err, c.state())
 			return
@@ -219,7 +219,7 @@ func (l *ledger) check(t *testing.T, c *cluster, tree string) {
 // checkCounter wants the counter at least at the acknowledged increments and at most at those and the unknown ones.
 func (l *ledger) checkCounter(t *testing.T, c *cluster) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(c.mount(1), "lock", "chaos", "counter"))
+	text, err := os.ReadFile(filepath.Join(c.Mount(1), "lock", "chaos", "counter"))
 	if err != nil {
 		t.Error(err)
 		return

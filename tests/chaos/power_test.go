@@ -49,7 +49,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 	var users []*user
 	for n := 1; n <= nodes; n++ {
 		u := &user{name: fmt.Sprint("data/chaos/", n), logs: map[string]int{}, writeBack: c.writeBack}
-		dir := filepath.Join(c.mount(n), u.name)
+		dir := filepath.Join(c.Mount(n), u.name)
 		must(t, os.MkdirAll(dir, 0o755))
 		must(t, write(dir+"/db", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(bytes.Repeat(stamped(0, pageBytes), dbPages)); return err }))
 		must(t, write(dir+"/current", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(stamped(0, lengthOf(0))); return err }))
@@ -58,7 +58,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 	d.sync(t) // the programs are there too
 	for cut := range cuts {
 		for i, u := range users {
-			must(t, u.beginLogs(filepath.Join(c.mount(i+1), u.name)))
+			must(t, u.beginLogs(filepath.Join(c.Mount(i+1), u.name)))
 		}
 		// One habit at a time, but for every fourth cut: whoever syncs a store does so for all.
 		var writing sync.WaitGroup
@@ -71,7 +71,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 				}
 				writing.Go(func() {
 					for !off.Load() {
-						if habit(filepath.Join(c.mount(i+1), u.name)) == nil {
+						if habit(filepath.Join(c.Mount(i+1), u.name)) == nil {
 							done.Add(1)
 						}
 					}
@@ -87,7 +87,7 @@ func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 		t.Logf("cut %d, after %d changes", cut, done.Load())
 		c.healed(t, []string{"data"})
 		for i, u := range users {
-			for _, err := range u.check(filepath.Join(c.mount((i+1)%nodes+1), u.name)) {
+			for _, err := range u.check(filepath.Join(c.Mount((i+1)%nodes+1), u.name)) {
 				t.Errorf("cut %d: %v", cut, err)
 			}
 		}
@@ -105,7 +105,7 @@ func must(t *testing.T, err error) {
 }
 
 func (c *cluster) pid(t *testing.T, node int) (pid int) {
-	text, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("n", node), "dcd.pid"))
+	text, err := os.ReadFile(filepath.Join(c.Dir, fmt.Sprint("n", node), "dcd.pid"))
 	must(t, err)
 	_, err = fmt.Sscan(string(text), &pid)
 	must(t, err)
@@ -126,7 +126,7 @@ func (c *cluster) cutPower(t *testing.T, d *disk, ended func()) {
 	detachFUSE(t)
 	d.unmount(t)
 	d.boot(t)
-	if out, err := c.dcctl("local", "up"); err != nil {
+	if out, err := c.Dcctl("local", "up"); err != nil {
 		t.Fatalf("local up: %v\n%s\n%s", err, out, c.state())
 	}
 }
@@ -257,7 +257,7 @@ func inOwnMounts(t *testing.T) bool {
 		t.Skip("it takes root and loop devices")
 	}
 	need.Program(t, "mkfs.ext4")
-	if !inOwnProcess(t, unix.CLONE_NEWNS) {
+	if !inSeededProcess(t, unix.CLONE_NEWNS) {
 		return false
 	}
 	detachFUSE(t) // those of others, which could not end while they are mounted here

@@ -3,11 +3,11 @@ package chaos
 import (
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"strconv"
 	"sync"
-	"syscall"
 	"testing"
+
+	"missingos/tests/internal/localcluster"
 )
 
 var long = os.Getenv("DC_LONG") != ""
@@ -32,26 +32,13 @@ func (s *lockedSource) Uint64() uint64 {
 	return s.source.Uint64()
 }
 
-// inOwnProcess runs the test again in a process of its own, beside other tests, and tells whether this is that run.
-// Tests cannot share one: a child that one of them starts would flush the files that the others have open.
-func inOwnProcess(t *testing.T, unshare uintptr) bool {
-	const inside = "DC_CHAOS_INSIDE"
-	if os.Getenv(inside) != "" {
+// inSeededProcess is [localcluster.InOwnProcess], and chooses that process's seed.
+func inSeededProcess(t *testing.T, unshare uintptr) bool {
+	inside := localcluster.InOwnProcess(t, dirVariable, unshare)
+	if inside {
 		chooseSeed(t)
-		return true
 	}
-	if testing.Short() {
-		t.Skip("runs real daemons")
-	}
-	if os.Getenv("DC_CHAOS_DIR") == "" {
-		t.Parallel()
-	}
-	again := exec.Command(os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
-	again.Env, again.SysProcAttr = append(os.Environ(), inside+"=1"), &syscall.SysProcAttr{Unshareflags: unshare}
-	out, err := again.CombinedOutput()
-	t.Logf("%s", out)
-	must(t, err)
-	return false
+	return inside
 }
 
 func chooseSeed(t *testing.T) {

@@ -18,13 +18,13 @@ import (
 )
 
 func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	c := newCluster(t)
 	c.useWriteBack(t)
 	for n := 1; n <= nodes; n++ { // in a directory that all use, few changes are deferred
-		must(t, os.Mkdir(fmt.Sprint(c.mount(n), "/data/chaos/n", n), 0o755))
+		must(t, os.Mkdir(fmt.Sprint(c.Mount(n), "/data/chaos/n", n), 0o755))
 	}
 	writeAmongFaults(t, c, []string{"data"}, time.Minute)
 	c.checkData(t)
@@ -53,7 +53,7 @@ func TestPowerCutsWithWriteBack(t *testing.T) {
 }
 
 func TestAKilledHolderLeavesAPrefix(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	c := newCluster(t)
@@ -74,7 +74,7 @@ func TestAKilledHolderLeavesAPrefix(t *testing.T) {
 }
 
 func TestAHolderOutlastsItsLeader(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	c := newCluster(t)
@@ -84,7 +84,7 @@ func TestAHolderOutlastsItsLeader(t *testing.T) {
 		l, pid := c.newLoad(t, next(leader)), c.pid(t, leader)
 		start(t, l)
 		c.signal(t, leader, []unix.Signal{unix.SIGKILL, unix.SIGSTOP}[round%2])
-		_, err := os.ReadDir(c.mount(next(l.node)) + l.dir) // the next leader's first task is a recall
+		_, err := os.ReadDir(c.Mount(next(l.node)) + l.dir) // the next leader's first task is a recall
 		must(t, err)
 		l.await(t, l.Done()+100)
 		must(t, l.stop())
@@ -96,7 +96,7 @@ func TestAHolderOutlastsItsLeader(t *testing.T) {
 
 // The program goes on after the pause. Its later changes must not take effect if earlier ones were lost.
 func TestAPausedHolderLeavesAPrefix(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	c := newCluster(t)
@@ -108,7 +108,7 @@ func TestAPausedHolderLeavesAPrefix(t *testing.T) {
 		l.check(t, next(l.node), l.Synced())
 		c.signal(t, l.node, unix.SIGCONT)
 		l.await(t, l.Done()+100)
-		stopped, synced := l.stop(), crashtest.Sync(c.mount(l.node)+l.dir)
+		stopped, synced := l.stop(), crashtest.Sync(c.Mount(l.node)+l.dir)
 		t.Logf("the changes ended with %v, and fsync with %v", stopped, synced)
 		least := l.Synced()
 		if stopped == nil && synced == nil {
@@ -119,7 +119,7 @@ func TestAPausedHolderLeavesAPrefix(t *testing.T) {
 }
 
 func TestACleanShutdownLosesNoDeferredChange(t *testing.T) {
-	if !inOwnProcess(t, 0) {
+	if !inSeededProcess(t, 0) {
 		return
 	}
 	c := newCluster(t)
@@ -140,7 +140,7 @@ func TestACleanShutdownLosesNoDeferredChange(t *testing.T) {
 		c.run(t, "local", "up")
 		least := l.Done()
 		// When all nodes stop at once, the majority can be gone before the last batch. The node must then say so.
-		if round == 2 && len(crashtest.Count(t, c.mount(holder)+"/data").Failed) > 0 {
+		if round == 2 && len(crashtest.Count(t, c.Mount(holder)+"/data").Failed) > 0 {
 			least = l.Synced()
 		}
 		l.check(t, next(holder), least)
@@ -150,7 +150,7 @@ func TestACleanShutdownLosesNoDeferredChange(t *testing.T) {
 // useWriteBack makes data/chaos with write-back. The test fails unless a node is seen to use it.
 func (c *cluster) useWriteBack(t *testing.T) {
 	prepare(t, c, []string{"data"})
-	crashtest.SetWriteBack(t, c.mount(1)+"/data/chaos", "on")
+	crashtest.SetWriteBack(t, c.Mount(1)+"/data/chaos", "on")
 	c.writeBack = true
 	t.Cleanup(func() {
 		if t.Logf("a daemon answered up to %d changes from memory", c.deferred); c.deferred == 0 {
@@ -163,9 +163,9 @@ func (c *cluster) useWriteBack(t *testing.T) {
 // acknowledges the losses of earlier faults, so that the writers go on.
 func (c *cluster) countDeferred(t *testing.T) {
 	for n := 1; c.writeBack && n <= nodes; n++ {
-		counters := crashtest.Count(t, c.mount(n)+"/data")
+		counters := crashtest.Count(t, c.Mount(n)+"/data")
 		if c.deferred = max(c.deferred, counters.Changes); slices.Contains(counters.Failed, "data/chaos") {
-			err := os.WriteFile(c.mount(n)+"/data/chaos/.dc/ctl", []byte("writeback on\n"), 0)
+			err := os.WriteFile(c.Mount(n)+"/data/chaos/.dc/ctl", []byte("writeback on\n"), 0)
 			t.Logf("n%d acknowledges a loss: %v", n, err)
 		}
 	}
@@ -188,7 +188,7 @@ func (c *cluster) awaitAllUp(t *testing.T) {
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		type node struct{ State string }
 		var status struct{ Nodes []node }
-		out, _ := c.dcctl("status", "--json")
+		out, _ := c.Dcctl("status", "--json")
 		_ = json.NewDecoder(strings.NewReader(out)).Decode(&status) // a warning may follow; it is asked again
 		if slices.Equal(status.Nodes, slices.Repeat([]node{{"up"}}, nodes)) {
 			return
@@ -200,7 +200,7 @@ func (c *cluster) awaitAllUp(t *testing.T) {
 // checkData waits for a clean check. A block that was written while a node was down has two copies until its repair.
 func (c *cluster) checkData(t *testing.T) {
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Second) {
-		if _, err := c.dcctl("data", "check"); err == nil {
+		if _, err := c.Dcctl("data", "check"); err == nil {
 			return
 		}
 	}
@@ -209,7 +209,7 @@ func (c *cluster) checkData(t *testing.T) {
 
 func (c *cluster) run(t *testing.T, args ...string) string {
 	t.Helper()
-	out, err := c.dcctl(args...)
+	out, err := c.Dcctl(args...)
 	if err != nil {
 		t.Fatalf("dcctl %v: %v\n%s\n%s", args, err, out, c.state())
 	}
@@ -230,7 +230,7 @@ func (c *cluster) leader(t *testing.T) int {
 		var status struct {
 			Groups []struct{ Name, Leader string }
 		}
-		out, _ := c.dcctl("status", "--json")
+		out, _ := c.Dcctl("status", "--json")
 		_ = json.NewDecoder(strings.NewReader(out)).Decode(&status) // a warning may follow; it is asked again
 		for _, g := range status.Groups {
 			if n, _ := strconv.Atoi(g.Leader); g.Name == "data/0" && n > 0 {
@@ -257,7 +257,7 @@ type load struct {
 func (c *cluster) newLoad(t *testing.T, node int) *load {
 	seed := random.Uint64()
 	l := &load{Workload: crashtest.New(seed, 10_000), c: c, node: node, dir: fmt.Sprint("/data/chaos/", seed)}
-	crashtest.Prepare(t, c.mount(node)+l.dir)
+	crashtest.Prepare(t, c.Mount(node)+l.dir)
 	return l
 }
 
@@ -265,7 +265,7 @@ func (c *cluster) newLoad(t *testing.T, node int) *load {
 func start(t *testing.T, loads ...*load) {
 	var checks []func()
 	for _, l := range loads {
-		dir := l.c.mount(l.node) + l.dir
+		dir := l.c.Mount(l.node) + l.dir
 		checks = append(checks, crashtest.WantWriteBack(t, dir))
 		ctx, cancel := context.WithCancel(t.Context())
 		var err error
@@ -300,11 +300,11 @@ func (l *load) await(t *testing.T, steps int) bool {
 func (l *load) check(t *testing.T, node, least int) int {
 	t.Helper()
 	began := time.Now()
-	kept, err := l.Check(l.c.mount(node)+l.dir, least)
+	kept, err := l.Check(l.c.Mount(node)+l.dir, least)
 	for errors.Is(err, unix.EIO) && time.Since(began) < time.Minute { // a busy machine may need several elections
 		t.Log(err)
 		time.Sleep(time.Second)
-		kept, err = l.Check(l.c.mount(node)+l.dir, least)
+		kept, err = l.Check(l.c.Mount(node)+l.dir, least)
 	}
 	must(t, err)
 	t.Logf("n%d made %d steps and synced %d; n%d read %d in %v", l.node, l.Done(), l.Synced(), node, kept,

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dcpb"
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/localcluster"
 	"missingos/tests/internal/netns"
 	"missingos/tests/need"
 )
@@ -41,13 +42,13 @@ func startSite(t *testing.T) *site {
 	return s
 }
 
-// inOwnNetwork is inOwnProcess for a test that makes a site.
+// inOwnNetwork is [localcluster.InOwnProcess] for a test that makes a site.
 func inOwnNetwork(t *testing.T) bool {
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
 	need.Program(t, "ip", "nsenter")
-	return inOwnProcess(t)
+	return localcluster.InOwnProcess(t, dirVariable, 0)
 }
 
 // newSite makes the binaries and the network.

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"missingos/tests/internal/localcluster"
 )
 
 // A pipelinedTable sends the operations of several clients through one txn descriptor.
@@ -93,11 +95,11 @@ func (t *pipelinedTable) exchange(calls []*pipelinedCall) (ok bool) {
 
 // Nine clients share three descriptors, and three more use the same rows as files.
 func TestHistoriesThroughPipelinedTransactions(t *testing.T) {
-	if !inOwnProcess(t) {
+	if !localcluster.InOwnProcess(t, dirVariable, 0) {
 		return
 	}
 	d := startDaemons(t)
-	dir := func(n int) string { return filepath.Join(d.mount(n+1), "kv", fmt.Sprint("pipelined", os.Getpid())) }
+	dir := func(n int) string { return filepath.Join(d.Mount(n+1), "kv", fmt.Sprint("pipelined", os.Getpid())) }
 	if err := os.Mkdir(dir(0), 0o755); err != nil {
 		t.Fatal(err)
 	}

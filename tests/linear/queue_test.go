@@ -14,6 +14,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/tests/cluster"
+	"missingos/tests/internal/localcluster"
 )
 
 const (
@@ -146,7 +147,7 @@ func victim(leader func(group string) int) func() int {
 const faultLasts = 3 * time.Second
 
 func TestQueueThroughTheClient(t *testing.T) {
-	if !inOwnProcess(t) {
+	if !localcluster.InOwnProcess(t, dirVariable, 0) {
 		return
 	}
 	disks := &disks{t: t, mount: t.TempDir()}

@@ -247,7 +247,7 @@ func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 	}
 	t.Parallel()
 	c := up(t, 20*time.Second)
-	tree := userTree{mount: c.mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
+	tree := userTree{mount: c.Mount(1), name: fmt.Sprintf("access-%d-%d", os.Getpid(), serial.Add(1))}
 	t.Cleanup(func() {
 		if out, err := tree.shell(0, removeOwned); err != nil {
 			t.Errorf("removing what the test made: %v\n%s", err, out)

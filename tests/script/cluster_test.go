@@ -2,7 +2,6 @@ package script
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -21,6 +20,7 @@ import (
 	"time"
 
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/localcluster"
 )
 
 const (
@@ -114,9 +114,10 @@ func programs(t *testing.T, scale binaries.Scale) string {
 }
 
 // A cluster is a directory of `dcctl local`. One test has it and its parent to itself.
-type cluster struct {
-	bin, dir string
-	env      []string // more variables for dcctl, and for the daemons that it starts
+type cluster struct{ localcluster.Cluster }
+
+func clusterIn(name, bin string) *cluster {
+	return &cluster{localcluster.Cluster{Bin: bin, Dir: filepath.Join(runDir, name, "c"), NewSession: true}}
 }
 
 // up starts three nodes with the real timeouts, for a test that is expected to take so long.
@@ -130,7 +131,7 @@ func up(t *testing.T, expected time.Duration) *cluster {
 // newCluster waits for a slot, and returns a cluster that has no nodes yet. It is removed when the test ends.
 func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *cluster {
 	t.Helper()
-	c := &cluster{bin: programs(t, scale), dir: filepath.Join(runDir, fmt.Sprint(serial.Add(1)), "c")}
+	c := clusterIn(fmt.Sprint(serial.Add(1)), programs(t, scale))
 	slots.acquire(expected)
 	begin := time.Now()
 	t.Cleanup(func() {
@@ -140,7 +141,7 @@ func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *clu
 		}
 		t.Logf("took %v without the wait for a slot", time.Since(begin).Round(100*time.Millisecond))
 	})
-	if err := os.MkdirAll(filepath.Dir(c.dir), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(c.Dir), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -149,13 +150,13 @@ func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *clu
 func (c *cluster) start(t *testing.T) {
 	t.Helper()
 	begin := time.Now()
-	if out, err := c.dcctl("local", "up", "--nodes", strconv.Itoa(nodes), "--mount", c.mount(1)); err != nil {
-		t.Fatalf("dcctl local up: %v\n%s\n%s", err, out, c.state())
+	if err := c.Up(nodes); err != nil {
+		t.Fatal(err)
 	}
 	// Node 1 leads every group at first. Scripts that ask for a leader and kill it must not meet the balancer.
 	for end := time.Now().Add(time.Minute); !c.balanced(); time.Sleep(300 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("the leaders are not spread over the nodes\n%s", c.state())
+			t.Fatalf("the leaders are not spread over the nodes\n%s", c.Logs())
 		}
 	}
 	t.Logf("three nodes up in %v", time.Since(begin).Round(time.Millisecond))
@@ -163,7 +164,7 @@ func (c *cluster) start(t *testing.T) {
 
 // balanced tells whether every group has a leader, and all nodes lead the same number.
 func (c *cluster) balanced() bool {
-	out, err := c.dcctl("group", "ls", "--json")
+	out, err := c.Dcctl("group", "ls", "--json")
 	var list struct{ Groups []struct{ Leader string } }
 	if err != nil || json.Unmarshal([]byte(out), &list) != nil {
 		return false
@@ -176,56 +177,26 @@ func (c *cluster) balanced() bool {
 	return maps.Equal(leads, map[string]int{"1": each, "2": each, "3": each})
 }
 
-func (c *cluster) mount(n int) string {
-	if n == 1 {
-		return filepath.Join(c.dir, "dc")
-	}
-	return filepath.Join(c.dir, "n"+strconv.Itoa(n), "dc")
-}
-
 // resume lets paused daemons go on: processes that wait for one cannot even be killed.
 func (c *cluster) resume() {
 	for n := 1; n <= nodes; n++ {
-		_, _ = c.dcctl("local", "resume", strconv.Itoa(n))
+		_, _ = c.Dcctl("local", "resume", strconv.Itoa(n))
 	}
-}
-
-// dcctl runs dcctl on the cluster's directory.
-func (c *cluster) dcctl(args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(c.bin, "dcctl"), args...)
-	cmd.Env = slices.Concat(os.Environ(), c.env, []string{"DC_DIR=" + c.dir})
-	cmd.SysProcAttr = newSession()
-	out, err := cmd.CombinedOutput()
-	return string(out), err
 }
 
 // newSession gives a process its own session, as every daemon has. Linux shares the processors between sessions first
 // (autogroups, see sched(7)), so it does not queue behind the compilers and tests that run beside this package.
 func newSession() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
-// state is for the text of a failure: the ends of the daemons' logs, also of clusters that a script made beside c.
-func (c *cluster) state() string {
-	var b strings.Builder
-	files, _ := filepath.Glob(c.dir + "*/n*/dcd.log")
-	for _, file := range files {
-		log, _ := os.ReadFile(file)
-		all := strings.Split(strings.TrimSpace(string(log)), "\n")
-		fmt.Fprintf(&b, "--- the end of %s\n%s\n", file, strings.Join(all[max(0, len(all)-30):], "\n"))
-	}
-	return b.String()
-}
-
 // down stops the daemons and makes sure that nothing is left of them.
 func (c *cluster) down() error {
 	var err error
-	if exists(filepath.Join(c.dir, "cluster.json")) {
-		if out, failure := c.dcctl("local", "down"); failure != nil {
+	if exists(filepath.Join(c.Dir, "cluster.json")) {
+		if out, failure := c.Dcctl("local", "down"); failure != nil {
 			err = fmt.Errorf("dcctl local down: %w\n%s", failure, out)
 		}
 	}
-	if left := sweep(filepath.Dir(c.dir)); len(left) > 0 {
+	if left := sweep(filepath.Dir(c.Dir)); len(left) > 0 {
 		err = errors.Join(err, fmt.Errorf("left over after `dcctl local down`: %s", strings.Join(left, ", ")))
 	}
 	return err

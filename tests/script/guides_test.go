@@ -60,10 +60,10 @@ func followGuide(t *testing.T, c *cluster, page string) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", script.String())
 	cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
-	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
-		"DC_DIR="+c.dir, "DC_MOUNT="+c.mount(1), "DC_ROOT="+c.mount(1))
+	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.Bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
+		"DC_DIR="+c.Dir, "DC_MOUNT="+c.Mount(1), "DC_ROOT="+c.Mount(1))
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s\n%s", err, out, c.state())
+		t.Fatalf("%v\n%s\n%s", err, out, c.Logs())
 	}
 	for i, step := range steps {
 		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i, ".out")))

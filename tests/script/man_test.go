@@ -31,11 +31,12 @@ func TestManualPages(t *testing.T) {
 			for _, block := range shellBlock.FindAllStringSubmatch(string(text), -1) {
 				ctx, cancel := context.WithTimeout(t.Context(), sessionTimeout)
 				defer cancel()
-				cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", "cd "+c.mount(2)+"\n"+block[1])
+				cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", "cd "+c.Mount(2)+"\n"+block[1])
 				cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
-				cmd.Env = append(os.Environ(), "LC_ALL=C", "HOSTNAME=man", "PATH="+c.bin+":"+os.Getenv("PATH"), "DC_DIR="+c.dir, "DC_MOUNT="+c.mount(2))
+				cmd.Env = append(os.Environ(), "LC_ALL=C", "HOSTNAME=man", "PATH="+c.Bin+":"+os.Getenv("PATH"),
+					"DC_DIR="+c.Dir, "DC_MOUNT="+c.Mount(2))
 				if out, err := cmd.CombinedOutput(); err != nil {
-					why, _ := os.ReadFile(filepath.Join(c.mount(2), ".dc", "errors"))
+					why, _ := os.ReadFile(filepath.Join(c.Mount(2), ".dc", "errors"))
 					t.Fatalf("%v\n%s\nprinted\n%s\nrecent errors\n%.600s", err, block[1], out, why)
 				}
 			}

@@ -29,13 +29,13 @@ func measured(t *testing.T) (c *cluster, as func(script string)) {
 	}
 	t.Parallel()
 	c = up(t, 30*time.Second)
-	tree := userTree{mount: c.mount(2), name: fmt.Sprintf("measured-%d-%d", os.Getpid(), serial.Add(1))}
+	tree := userTree{mount: c.Mount(2), name: fmt.Sprintf("measured-%d-%d", os.Getpid(), serial.Add(1))}
 	run := func(uid uint32, script string) {
 		t.Helper()
 		const prelude = `PATH=%s:$PATH; export DC_MOUNT=$PWD
 soon() { until eval "$1"; do [ $SECONDS -lt 120 ] || { echo "never: $1"; exit 1; }; sleep 0.2; done; }
 `
-		if out, err := tree.shell(uid, fmt.Sprintf(prelude, c.bin)+script); err != nil {
+		if out, err := tree.shell(uid, fmt.Sprintf(prelude, c.Bin)+script); err != nil {
 			values, _ := tree.shell(0, "cat metrics/alerts metrics/jobs/NAME jobs/NAME/ps")
 			t.Fatalf("%v\n%s\n%s\n%s", err, script, out, values)
 		}

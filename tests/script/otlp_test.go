@@ -59,21 +59,21 @@ func TestSpansOfTheOpenTelemetrySDKJoinTheirTask(t *testing.T) {
 	server := httptest.NewServer(exported)
 	t.Cleanup(server.Close)
 	c := newCluster(t, binaries.Real, 0)
-	c.env = []string{"DCD_OTLP=" + server.URL}
+	c.Env = []string{"DCD_OTLP=" + server.URL}
 	c.start(t)
-	web, err := os.ReadFile(filepath.Join(c.dir, "n2", "dcd.web"))
+	web, err := os.ReadFile(filepath.Join(c.Dir, "n2", "dcd.web"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	spec := fmt.Sprintf("#!/bin/sh\n#dc name=shop\n$DC_ROOT/data/otelsdk http://%s/v1/traces $DC_ROOT/kv/orders/1",
 		strings.TrimSpace(string(web)))
 	submit := exec.Command("bash", "-ec", `cd "$1"; cp "$2" data/; mkdir kv/orders; echo "$3" > jobs/new
-		timeout 120 cat jobs/shop/wait; cat jobs/shop/log`, "-", c.mount(1), program, spec)
+		timeout 120 cat jobs/shop/wait; cat jobs/shop/log`, "-", c.Mount(1), program, spec)
 	if out, err := submit.CombinedOutput(); err != nil || !strings.HasPrefix(string(out), "succeeded") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 
-	tree, err := os.ReadFile(filepath.Join(c.mount(3), "trace/job/shop/0"))
+	tree, err := os.ReadFile(filepath.Join(c.Mount(3), "trace/job/shop/0"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,13 +30,13 @@ func TestPromtoolAndPrometheus(t *testing.T) {
 	c, as := measured(t)
 	var web []string
 	for n := 1; n <= nodes; n++ {
-		address, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("n", n), "dcd.web"))
+		address, err := os.ReadFile(filepath.Join(c.Dir, fmt.Sprint("n", n), "dcd.web"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		web = append(web, strings.TrimSpace(string(address)))
 	}
-	prometheus := startPrometheus(t, fmt.Sprintf(prometheusConfig, strings.Join(web, "', '"), c.mount(1), web[0]))
+	prometheus := startPrometheus(t, fmt.Sprintf(prometheusConfig, strings.Join(web, "', '"), c.Mount(1), web[0]))
 	urls := fmt.Sprintf("DC=http://%s PROMETHEUS=http://%s WEB='%s'\n", web[2], prometheus, strings.Join(web, " "))
 
 	as(urls + `set -o pipefail

@@ -143,18 +143,18 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 	}
 	home := ts.MkAbs(".")
 	env := []string{
-		"HOME=" + home, "TMPDIR=" + home, "TERM=dumb", "LC_ALL=C", "PATH=" + r.c.bin + ":" + os.Getenv("PATH"),
+		"HOME=" + home, "TMPDIR=" + home, "TERM=dumb", "LC_ALL=C", "PATH=" + r.c.Bin + ":" + os.Getenv("PATH"),
 		fmt.Sprintf("T=%s-%d-%d", args[0], os.Getpid(), serial.Add(1)), fmt.Sprint("SCALE=", r.scale),
-		"DC_DIR=" + r.c.dir, "DC_MOUNT=" + r.c.mount(1),
+		"DC_DIR=" + r.c.Dir, "DC_MOUNT=" + r.c.Mount(1),
 	}
 	for n := 1; n <= nodes; n++ {
-		env = append(env, "DC"+strconv.Itoa(n)+"="+r.c.mount(n))
+		env = append(env, "DC"+strconv.Itoa(n)+"="+r.c.Mount(n))
 	}
 	begin := time.Now()
 	err := play(home, env, ts.ReadFile(args[0]), r.c.resume)
 	ts.Logf("session %s took %v", args[0], time.Since(begin).Round(time.Millisecond))
 	if err != nil {
-		ts.Fatalf("%s: %v\n%s", args[0], err, r.c.state())
+		ts.Fatalf("%s: %v\n%s", args[0], err, r.c.Logs())
 	}
 }
 
@@ -185,11 +185,8 @@ var firstLog = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	c := &cluster{bin: bin, dir: filepath.Join(runDir, "probe", "c")}
-	out, err := c.dcctl("local", "up", "--nodes", "1", "--mount", c.mount(1))
-	if err != nil {
-		err = fmt.Errorf("dcctl local up: %w\n%s", err, out)
-	}
-	log, readErr := os.ReadFile(filepath.Join(c.dir, "n1", "dcd.log"))
+	c := clusterIn("probe", bin)
+	err = c.Up(1)
+	log, readErr := os.ReadFile(filepath.Join(c.Dir, "n1", "dcd.log"))
 	return string(log), errors.Join(err, readErr, c.down())
 })

@@ -33,14 +33,14 @@ func TestAnOrdinaryUsersLocalClusterWorksOrNamesTheCause(t *testing.T) {
 		{"root's mount point", "666", "", "dcctl local up --mount ../theirs", "may not write to the mount point"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			dir, err := os.MkdirTemp(filepath.Dir(c.dir), "user") // the path of t.TempDir is too long for a socket
+			dir, err := os.MkdirTemp(filepath.Dir(c.Dir), "user") // the path of t.TempDir is too long for a socket
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer os.RemoveAll(dir)
 			cmd := exec.Command("unshare", "--mount", "sh", "-c",
 				"chmod 755 .; mkdir dev home theirs; chown 65534 home\n"+asNobody, "sh", tt.mode, tt.command, tt.setpriv)
-			cmd.Dir, cmd.Env = dir, []string{"PATH=" + c.bin + ":/usr/sbin:/usr/bin:/sbin:/bin"}
+			cmd.Dir, cmd.Env = dir, []string{"PATH=" + c.Bin + ":/usr/sbin:/usr/bin:/sbin:/bin"}
 			cmd.SysProcAttr = newSession()
 			if out, err := cmd.CombinedOutput(); !strings.Contains(strings.ToLower(string(out)), tt.want) {
 				t.Errorf("%s ended with %v, and did not say %q:\n%s", tt.command, err, tt.want, out)

@@ -29,18 +29,18 @@ func TestWebPage(t *testing.T) {
 	c := up(t, time.Minute)
 	dcctl := func(args ...string) string {
 		t.Helper()
-		out, err := c.dcctl(args...)
+		out, err := c.Dcctl(args...)
 		if err != nil {
 			t.Fatalf("dcctl %s: %v\n%s", args, err, out)
 		}
 		return strings.TrimSpace(out)
 	}
 	origin := dcctl("local", "web", "1")
-	token, err := os.ReadFile(filepath.Join(c.dir, "web-token"))
+	token, err := os.ReadFile(filepath.Join(c.Dir, "web-token"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(c.mount(1), "jobs", "new"), []byte(markupJob), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(c.Mount(1), "jobs", "new"), []byte(markupJob), 0o644); err != nil {
 		t.Fatal(err)
 	}
 
