@@ -43,7 +43,7 @@ func (d *disks) configure(cfg *node.Config) {
 	}
 	cfg.ReserveBytes = st.Bavail * uint64(st.Bsize) * 3 / 2 // reached, but not used up
 	if !d.mounted {
-		cfg.NoMount, cfg.Mount, d.mounted = false, d.Mount, true
+		cfg.NoMount, cfg.Mount, d.mounted = false, d.mount, true
 	}
 }
 
@@ -69,7 +69,7 @@ func (d *disks) fill(restart func(), other string, drained func() bool) {
 	restart()
 	before := d.refused.Load()
 	await(d.t, "producers to be refused", func() bool { return d.refused.Load() > before+queueProducers })
-	log, line := filepath.Join(d.Mount, "topics", other, "log"), ""
+	log, line := filepath.Join(d.mount, "topics", other, "log"), ""
 	await(d.t, "ENOSPC", func() bool {
 		line = fmt.Sprintln(time.Now().UnixNano())
 		return errors.Is(os.WriteFile(log, []byte(line), 0), unix.ENOSPC)
