@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"go/token"
 	"go/types"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -28,17 +29,37 @@ func load(dir string) (*module, error) {
 		if len(p.Errors) > 0 {
 			return nil, fmt.Errorf("%s does not compile: %w", p.PkgPath, p.Errors[0])
 		}
-		internal := slices.Contains(strings.Split(p.PkgPath, "/"), "internal")
-		if p.Name == "main" || internal || !slices.ContainsFunc(p.Types.Scope().Names(), token.IsExported) {
+		if p.Name == "main" || isInternal(p.Types) || !slices.ContainsFunc(p.Types.Scope().Names(), token.IsExported) {
 			continue
 		}
 		m.Path = p.Module.Path
+		adoptMovedTypes(p.Types)
 		m.Packages = append(m.Packages, p.Types)
 	}
 	if len(m.Packages) == 0 {
 		return nil, fmt.Errorf("no package in %s exports anything", dir)
 	}
 	return m, nil
+}
+
+func isInternal(p *types.Package) bool {
+	return p != nil && slices.Contains(strings.Split(p.Path(), "/"), "internal")
+}
+
+// adoptMovedTypes makes the types of internal packages for which p has an alias look as if p declared them. apidiff
+// takes a type of another package for a different type; this way it compares the fields and methods. go/types has no
+// call that changes the package of a declaration, so the field is set directly.
+func adoptMovedTypes(p *types.Package) {
+	for _, name := range p.Scope().Names() {
+		alias, ok := p.Scope().Lookup(name).(*types.TypeName)
+		if !ok || !alias.Exported() {
+			continue
+		}
+		if moved, ok := types.Unalias(alias.Type()).(*types.Named); ok && isInternal(moved.Obj().Pkg()) {
+			field := reflect.ValueOf(moved.Obj()).Elem().FieldByName("pkg")
+			reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Set(reflect.ValueOf(p))
+		}
+	}
 }
 
 func (m *module) changesSince(old *apidiff.Module) apidiff.Report {

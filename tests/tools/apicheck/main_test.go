@@ -10,6 +10,16 @@ import (
 var released = map[string]string{
 	"go.mod":         "module example\n\ngo 1.26\n",
 	"limit/limit.go": "package limit\nconst Max = 10\n",
+	"moved/moved.go": `package moved
+import "example/internal/home"
+var _ home.Same
+type Size struct { Bytes int }; func (Size) Zero() bool { return true }
+func Largest() Size { return Size{} }
+`,
+	"internal/home/home.go": `package home
+type Same struct { Bytes int }; func (Same) Zero() bool { return true }
+type Less struct { Bytes int }
+`,
 	"api/api.go": `package api
 type Row struct { Key string }
 type Record = Row
@@ -51,6 +61,7 @@ func TestCheckReportsBreaksAndAllowsAdditions(t *testing.T) {
 	if err := record(writeModule(t, "", ""), baseline); err != nil {
 		t.Fatal(err)
 	}
+	const size = "type Size struct { Bytes int }; func (Size) Zero() bool { return true }"
 	for _, c := range []struct{ name, old, replacement, want string }{
 		{"new function", "func Open", "func Close() {}\nfunc Open", ""},
 		{"new message field", "Table string", "Table string; Keys []string", ""},
@@ -64,6 +75,8 @@ func TestCheckReportsBreaksAndAllowsAdditions(t *testing.T) {
 		{"changed generic function", "all []T", "all ...T", "./api.First: changed"},
 		{"removed method", "Size()", "size()", "./api.Row.Size: removed"},
 		{"removed alias", "type Record = Row", "", "./api.Record: removed"},
+		{"moved type", size, "type Size = home.Same", ""},
+		{"moved type without its method", size, "type Size = home.Less", "Zero: removed"},
 		{"removed variable", "var Default Row", "", "./api.Default: removed"},
 		{"struct no longer comparable", "Key string", "Key string; tags []string", "./api.Row: old is comparable"},
 		{"changed constant", "Max = 10", "Max = 5", "./limit.Max: value changed"},
