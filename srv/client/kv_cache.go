@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"hash/maphash"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,13 +17,7 @@ import (
 
 const (
 	leasedValueBytes = 64 * dc.KiB // of a larger row, only the attributes are kept
-
-	// A row is leased after hotReads equal answers within heatWindow, if it was last written before quietRow. One read
-	// through the mount asks up to four times.
-	hotReads   = 8
-	heatWindow = 10 * time.Second
-	quietRow   = time.Second
-	heatRows   = 32_768 // whose reads are counted at a time
+	quietRow         = time.Second // a row that was written since is not leased
 )
 
 var rowSeed = maphash.MakeSeed()
@@ -67,7 +60,7 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 	}).(*cachedRow)
 	if kept != nil {
 		l.hits.Add(1)
-	} else if hot, withValue := l.heat.hot(id, value); hot && l.cfg.MayRead(who, t.Name, key) {
+	} else if hot, withValue := l.heat.Hot(id, value); hot && l.cfg.MayRead(who, t.Name, key) {
 		if kept, err = l.lease(ctx, t, id, q, withValue); retriable(err) { // its time is used up
 			return KVRow{}, nil, l.k.named(ctx, t, err)
 		}
@@ -80,7 +73,7 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 	}
 	row, data, err := l.k.get(ctx, t, key, 0, value, nil)
 	if err == nil && len(data) <= leasedValueBytes && l.k.c.cfg.Now().Sub(row.ModTime).Abs() >= quietRow {
-		l.heat.add(id, row.Revision, value)
+		l.heat.Add(id, row.Revision, value)
 	}
 	return row, data, err
 }
@@ -97,7 +90,7 @@ func (l *RowLeases) lease(
 	if ticket.Hold() == nil {
 		return nil, nil
 	}
-	l.heat.reset(id) // so that a leader that refuses is seldom asked
+	l.heat.Reset(id) // so that a leader that refuses is seldom asked
 	var reply *dcpb.KVLeasedReply
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		h = proto.CloneOf(h) // an earlier attempt may still be reading it
@@ -115,44 +108,4 @@ func (l *RowLeases) lease(
 		cache.KeepRow(ticket, id, r, reply.Leases)
 	}
 	return r, nil
-}
-
-// rowHeat counts the equal answers that the leaders have lately given, by the hash of their question.
-type rowHeat struct {
-	mu    sync.Mutex
-	since time.Time
-	rows  map[file.Ino]rowReads
-}
-
-type rowReads struct {
-	revision dc.Revision
-	count    int32
-	value    bool // some had the value
-}
-
-func (h *rowHeat) add(id file.Ino, revision dc.Revision, value bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.rows) >= heatRows || time.Since(h.since) > heatWindow {
-		h.rows, h.since = map[file.Ino]rowReads{}, time.Now()
-	}
-	r := h.rows[id]
-	if r.revision != revision {
-		r = rowReads{}
-	}
-	h.rows[id] = rowReads{revision, r.count + 1, r.value || value}
-}
-
-// hot tells whether a row is worth a lease, and whether with its value. A value that was not counted may be too large.
-func (h *rowHeat) hot(id file.Ino, value bool) (hot, withValue bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	r := h.rows[id]
-	return r.count >= hotReads && (r.value || !value) && time.Since(h.since) <= heatWindow, r.value
-}
-
-func (h *rowHeat) reset(id file.Ino) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.rows, id)
 }

@@ -23,7 +23,7 @@ type RowLeaseConfig struct {
 type RowLeases struct {
 	k      *KV
 	cfg    RowLeaseConfig
-	heat   rowHeat
+	heat   holder.Heat
 	hits   atomic.Uint64
 	caches *holder.Rows
 }
