@@ -325,3 +325,14 @@ func TestThePastOfAFileObeysItsModeUnderAnotherName(t *testing.T) {
 		eve replay $first | grep -oE 'value:[a-z0-9/]+' | sort -u | xargs`,
 		"7 "+denied+"\n      1 public\n      1 new\n      1 open/f\nvalue:new value:open/f value:public")
 }
+
+func TestThePastOfAFileIsNotJudgedByAnotherOfItsTransaction(t *testing.T) {
+	m := mountForUsers(t, nil)
+	m.expect(t, users+`
+		(txn '{"do":[{"put":"x","value":"x"},{"put":"y","value":"y"},{"put":"z","value":"z"}]}') > /dev/null
+		r=$(revision)
+		chmod 600 x; mv y x
+		mv z hidden; chmod 600 hidden; mv x z; mv z x
+		for f in x y z; do eve cat .dc/at/$r/$f 2>&1 | sed 's/.*: //'; echo; done | grep .`,
+		denied+"\ny\n"+denied)
+}

@@ -11,7 +11,7 @@ import (
 
 // Permission checks of the reads that the kernel cannot judge: the past, watches and the list of locks.
 //
-// Three sets of modes count for the past: those of its own time, those that the same files have today (lock.Follow),
+// Three sets of modes count for the past: those of its own time, those that the same files have today (lock.Follower),
 // and those of whatever has their paths today. A file or directory that was removed counts with the last mode that it
 // had, so that removing a file does not undo a chmod.
 
@@ -19,6 +19,8 @@ import (
 type modes struct {
 	find func(path string) *command.LockFile
 	dirs map[string]*command.LockFile
+
+	follower lock.Follower // of today's
 }
 
 // maxKnownDirs bounds what a modes remembers; at the bound it starts again.
@@ -32,11 +34,11 @@ func modesAt(rd storage.Reader, rev uint64) *modes {
 	return &modes{find: func(path string) *command.LockFile { return lock.At(rd, path, dc.Revision(rev)) }}
 }
 
-// since returns the modes that the directories of m, which are those of a revision, have today.
-func (m *modes) since(rd storage.Reader, rev uint64) *modes {
+// since returns the modes that the directories of then, which are those of a revision, have today. m has today's modes.
+func (m *modes) since(rd storage.Reader, then *modes, rev uint64) *modes {
 	return &modes{find: func(path string) (f *command.LockFile) {
-		if f = m.dir(path); f != nil {
-			_, f = lock.Follow(rd, path, f, rev)
+		if f = then.dir(path); f != nil {
+			_, f = m.follower.Follow(rd, path, f, rev)
 		}
 		return f
 	}}
@@ -50,7 +52,7 @@ func (m *modes) openLater(
 	if f == nil || want == 0 {
 		return nil
 	}
-	now, f := lock.Follow(rd, path, f, rev)
+	now, f := m.follower.Follow(rd, path, f, rev)
 	if now != path && m.reach(op, who, now, now) != nil {
 		return dc.Errorf(dc.Denied, op, "/dc/lock/"+path,
 			"it was moved to a directory that uid %d may not search", who.UID)
@@ -114,7 +116,8 @@ func checkView(rd storage.Reader, op string, who dc.Principal, path string, at u
 	if err := today.open(op, who, path, path, want); err != nil || at == 0 {
 		return err
 	}
-	if err := cmp.Or(then.open(op, who, path, path, want), then.since(rd, at).reach(op, who, path, path)); err != nil {
+	later := today.since(rd, then, at)
+	if err := cmp.Or(then.open(op, who, path, path, want), later.reach(op, who, path, path)); err != nil {
 		return err
 	}
 	return today.openLater(rd, op, who, path, then.find(path), at, want)
@@ -208,7 +211,7 @@ func (w *watch) permittedEvents(
 			break
 		}
 	}
-	later := after.since(rd, rev.Revision)
+	later := today.since(rd, after, rev.Revision)
 	for _, ev := range rev.Events {
 		if !w.concerns(ev.Path) || w.hides(ev.Path, today, before, after, later) {
 			continue

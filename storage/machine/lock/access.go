@@ -2,8 +2,6 @@ package lock
 
 import (
 	"iter"
-	"slices"
-	"sort"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -132,44 +130,6 @@ func Last(r storage.Reader, path string) *command.LockFile {
 	}
 	prefix := pastPrefix(path)
 	for k := range r.Scan(storage.Span{Start: prefix, End: after(prefix), KeysOnly: true, Reverse: true}) {
-		return before(r, path, number(k[len(prefix):]))
-	}
-	return nil
-}
-
-// Follow returns the file f, which was at path at a revision, as it is now or, if it was removed, as it was last. It
-// also returns the path that renames have given it. r must be a view.
-func Follow(r storage.Reader, path string, f *command.LockFile, rev uint64) (string, *command.LockFile) {
-	created, dir := f.Created, f.Dir
-	same := func(g *command.LockFile) bool { return g != nil && g.Created == created && g.Dir == dir }
-	for {
-		if now := Stat(r, path); same(now) {
-			return path, now
-		}
-		// The events that the index has of path are first those of f, and then those of other files.
-		lived := sort.Search(int(Totals(r).Revision)-int(rev), func(i int) bool {
-			return !same(nextBefore(r, path, rev+uint64(i)+1))
-		})
-		rev += uint64(lived)
-		events := revision(r, rev).GetEvents()
-		i := slices.IndexFunc(events, func(ev *command.LockEvent) bool {
-			return ev.Path == path && ev.File == nil && same(ev.Before)
-		})
-		if lived == 0 || i < 0 { // history does not have its end
-			return path, f
-		}
-		// Only a rename puts an old file where there was none, and does so in the event after that of the old path.
-		if f = events[i].Before; i+1 == len(events) || !same(events[i+1].File) || !events[i+1].Before.GetAbsent() {
-			return path, f
-		}
-		path = events[i+1].Path
-	}
-}
-
-// nextBefore returns what path was before its first indexed event from a revision on; nil if there is none.
-func nextBefore(r storage.Reader, path string, from uint64) *command.LockFile {
-	prefix := pastPrefix(path)
-	for k := range r.Scan(storage.Span{Start: pastKey(path, from), End: after(prefix), KeysOnly: true}) {
 		return before(r, path, number(k[len(prefix):]))
 	}
 	return nil
