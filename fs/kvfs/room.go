@@ -303,7 +303,11 @@ func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, 
 func (d *dir) Unlink(ctx context.Context, name string) error {
 	path := join(d.path, segmentOf(name))
 	if original, ok := d.open.backups.onlyCopy(ctx, rowID{d.table.ID, path}); ok {
-		return d.store.Rename(ctx, d.table, path, original, true)
+		ctx, t, err := d.byPath(ctx)
+		if err != nil {
+			return err
+		}
+		return d.store.Rename(ctx, t, path, original, true)
 	}
 	return d.remove(ctx, path, false)
 }

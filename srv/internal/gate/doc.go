@@ -11,15 +11,16 @@
 //     for the replacements of what it names. This comes early, because a writer has little time between two steps.
 //  3. Quota. The leader asks how much other groups hold. That may take long, so it comes before the queue of rows.
 //  4. Locked rows. The command queues behind transactions over several groups.
-//  5. Check. The service may refuse the command. A locked row cannot be read, so this follows step 4. It precedes step
-//     6, so that a refused caller takes no lease from anybody.
+//  5. Check. The service makes the checks that its state machine cannot make yet. A locked row cannot be read, so this
+//     follows step 4.
 //  6. Leases. Revocable leases are taken back. Then those on directories, and last those on values, expire. The
 //     shortest wait comes last, because it also keeps reads of the whole group from their shortcut.
 //  7. Unique values. The service reserves values, asks the other groups about them, and encodes the command.
 //
-// From step 3 on, a command never waits for one that is in an earlier step, so commands cannot wait for each other in a
-// cycle. Step 2 can wait for a writer's next request, but only for a limited time. Step 7 waits for other leaders' step
-// 7, where the higher group gives way.
+// Commands cannot wait for each other in a cycle. From step 3 on, a command never waits for one of its group that is in
+// an earlier step. Step 2 can wait for a writer's next request, but only for a limited time. Step 4 waits for
+// transactions that go on only in higher groups. Step 7 waits for other leaders' step 7, where the higher group gives
+// way.
 //
 // # Invariants
 //
