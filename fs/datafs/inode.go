@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -105,10 +106,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
 		f.inodes[n.ino] = n
-		select {
-		case f.firstOpen <- struct{}{}:
-		default:
-		}
+		chans.Wake(f.firstOpen)
 	}
 	n.refs++
 	f.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
@@ -59,10 +60,7 @@ func (d *deferredFiles) note(n *inode, dirty bool) {
 		d.files = slices.DeleteFunc(d.files, func(o *inode) bool { return o == n })
 	} else if n.tree.Load() != 0 {
 		d.files = append(d.files, n)
-		select {
-		case d.kick <- struct{}{}:
-		default:
-		}
+		chans.Wake(d.kick)
 	}
 }
 

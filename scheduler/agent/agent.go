@@ -15,6 +15,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
@@ -303,7 +304,7 @@ func (a *Agent) report(ctx context.Context) {
 		if err := a.flush(ctx); err != nil {
 			a.cfg.Log.Debug("report of tasks", "err", err)
 			retry.Sleep(ctx, maxBackoff)
-			nudge(a.news)
+			chans.Wake(a.news)
 		} else if ends {
 			retry.Sleep(ctx, refill)
 		}
@@ -356,11 +357,4 @@ func await[T any](ctx context.Context, c <-chan T) bool {
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
-}
-
-func nudge(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -69,7 +69,7 @@ func (t *task) instruct(change func(*order)) {
 	if change(&t.order); t.order.ends() && !chans.Closed(t.cancelled) {
 		close(t.cancelled)
 	}
-	nudge(t.woken)
+	chans.Wake(t.woken)
 }
 
 func (t *task) orders() order {
@@ -85,7 +85,7 @@ func (t *task) tell(o *work.Outcome) {
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()
-	nudge(a.news)
+	chans.Wake(a.news)
 }
 
 // run sees the task to its end. If ctx ends before, it leaves it as it is.
@@ -129,7 +129,7 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	})
 	unbegun := &work.Outcome{What: work.Outcome_STOPPED, Exit: -1, Reason: "it had not begun"}
 	a.queued.Add(1)
-	defer nudge(a.news)
+	defer chans.Wake(a.news)
 	defer a.queued.Add(-1)
 	select {
 	case a.starting <- struct{}{}:

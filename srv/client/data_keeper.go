@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/lease/holder"
@@ -119,7 +120,7 @@ func (k *fileLocks) wake() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.session != nil {
-		nudge(k.session.wake)
+		chans.Wake(k.session.wake)
 	}
 }
 

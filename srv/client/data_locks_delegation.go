@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
@@ -39,7 +40,7 @@ func (f *lockedFile) delegatedLocked() bool { return f.s.delegated[f.ino] == f }
 // delegateLocked takes in that the leader has delegated f.
 func (f *lockedFile) delegateLocked() {
 	f.s.delegated[f.ino], f.used = f, f.s.k.d.cfg.Clock()
-	nudge(f.s.listen)
+	chans.Wake(f.s.listen)
 }
 
 // undelegateLocked ends a delegation, if f has one. The leader is yet to be told.
@@ -85,7 +86,7 @@ func (s *fileSession) awaitRecall(ctx context.Context) file.Ino {
 		})
 	}
 	if err != nil || out.Unknown { // a new leader is about to be claimed of, which ends all delegations
-		nudge(s.wake)
+		chans.Wake(s.wake)
 		retry.Sleep(ctx, retry.Around(maxBackoff))
 		return 0
 	}

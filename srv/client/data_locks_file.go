@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -34,7 +35,7 @@ func (f *lockedFile) leave() (held bool) {
 	defer s.k.mu.Unlock()
 	s.used = s.k.d.cfg.Clock()
 	if f.users--; f.doubt {
-		nudge(s.doubts)
+		chans.Wake(s.doubts)
 	} else if f.users == 0 && len(f.held) == 0 && !f.delegatedLocked() {
 		delete(s.files, f.ino)
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
@@ -137,7 +138,7 @@ func (s *fileSession) unknownLocked() {
 	if s.known == nil {
 		s.known = make(chan struct{})
 	}
-	nudge(s.wake)
+	chans.Wake(s.wake)
 }
 
 // keep registers the session, speaks up for it, and claims its locks of each new leader, until it ends.
@@ -175,7 +176,7 @@ func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, erro
 		q.Claim, q.Number, q.Divisible = true, s.number, true
 		for _, f := range s.files {
 			if f.undelegateLocked(); f.doubt {
-				nudge(s.doubts)
+				chans.Wake(s.doubts)
 			}
 			q.Held = append(q.Held, lockMessages(f.held)...)
 		}
@@ -228,12 +229,5 @@ func (s *fileSession) resolve(ctx context.Context) {
 		}
 		s.k.mu.Unlock()
 		retry.Sleep(ctx, retry.Around(maxBackoff))
-	}
-}
-
-func nudge(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dcpb"
 )
@@ -83,10 +84,7 @@ func (s *lockSession) use() error {
 	}
 	s.users++
 	if s.users == 1 {
-		select {
-		case s.busy <- struct{}{}:
-		default:
-		}
+		chans.Wake(s.busy)
 	}
 	return nil
 }

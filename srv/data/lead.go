@@ -75,13 +75,6 @@ func (t *term) recount() {
 	}
 }
 
-func wake(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 
 // lead prunes trees, purges orphans and has garbage deleted while this node leads the group.

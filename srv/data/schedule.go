@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
@@ -40,9 +41,9 @@ func (t *term) hearSchedules(events []any) {
 	for _, e := range events {
 		switch e.(type) {
 		case data.Rescheduled, data.Arrived:
-			wake(t.rescheduled)
+			chans.Wake(t.rescheduled)
 		case data.CatalogChanged:
-			wake(t.cataloged)
+			chans.Wake(t.cataloged)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/data/lease"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -150,7 +151,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	for _, e := range events {
 		switch e := e.(type) {
 		case data.RelayoutQueued, data.Arrived:
-			wake(t.relayout)
+			chans.Wake(t.relayout)
 		case data.Changes:
 			t.changes.record(e)
 		}
@@ -161,7 +162,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return
 	}
-	wake(t.kick)
+	chans.Wake(t.kick)
 }
 
 // admit finds the replica that a request is for, and who asks. It is the one place where requests to the metadata service are

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
@@ -41,13 +42,13 @@ func (t *term) hearSnapshots(events []any) {
 	for _, e := range events {
 		switch e := e.(type) {
 		case data.CatalogChanged:
-			wake(t.catalog.kick)
+			chans.Wake(t.catalog.kick)
 		case data.Kept:
 			t.unreviewed.add(e)
 		case data.SnapshotDropped:
 			t.unreviewed.addSince(e.ID)
 		case data.Arrived, storage.Restored:
-			wake(t.catalog.kick)
+			chans.Wake(t.catalog.kick)
 			t.unreviewed.addSince(firstSnapshot)
 		}
 	}
@@ -65,14 +66,14 @@ func (u *unreviewed) add(kept ...data.Kept) {
 	for _, k := range kept {
 		u.kept[k] = true
 	}
-	wake(u.kick)
+	chans.Wake(u.kick)
 }
 
 func (u *unreviewed) addSince(id file.SnapshotID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.since = min(cmp.Or(u.since, id), id)
-	wake(u.kick)
+	chans.Wake(u.kick)
 }
 
 func (u *unreviewed) take() (since file.SnapshotID, kept map[data.Kept]bool) {

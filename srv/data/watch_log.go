@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/storage/machine/data"
 )
@@ -89,7 +90,7 @@ func (l *changeLog) record(changes data.Changes) {
 		l.changes, l.bytes = append(l.changes, logged), l.bytes+logged.sizeBytes()
 	}
 	l.trimLocked()
-	wake(l.work)
+	chans.Wake(l.work)
 }
 
 func (l *changeLog) trimLocked() {
@@ -129,7 +130,7 @@ func (l *changeLog) publish(at uint64, page []*loggedChange) {
 	l.trimLocked()
 	l.announceLocked()
 	if l.ready < l.endLocked() {
-		wake(l.work)
+		chans.Wake(l.work)
 	}
 }
 
@@ -146,7 +147,7 @@ func (l *changeLog) read(id, at uint64) logPage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.asked = time.Now(); l.id == 0 {
-		wake(l.work)
+		chans.Wake(l.work)
 	}
 	p := logPage{id: l.id, end: l.endLocked(), grown: l.grown}
 	if p.found = id == l.id && at >= l.first && at <= p.end; p.found && at < l.ready {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -76,7 +77,7 @@ func (b *outbox) add(o *command.KVOutcome) {
 	for _, g := range o.Participants {
 		if _, served := b.pending[g]; !served {
 			b.unserved = append(b.unserved, g)
-			signal(b.wake)
+			chans.Wake(b.wake)
 		}
 		b.pending[g] = append(b.pending[g], d)
 	}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/sharedquota"
@@ -78,14 +79,7 @@ func (c *chore) add(table uint64, atMs int64) {
 		return
 	}
 	c.due[table] = atMs
-	signal(c.wake)
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	chans.Wake(c.wake)
 }
 
 // take gives the tables that are due, and how long it is until the next.
@@ -220,7 +214,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		case kv.Decided:
 			t.outbox.add(ev.Outcome)
 		case kv.Leaving:
-			signal(t.mover.left)
+			chans.Wake(t.mover.left)
 		case kv.Touched:
 			t.mover.touched(ev)
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
 	"missingos/srv/rpc"
@@ -262,7 +263,7 @@ func (s *Service) Settings(ctx context.Context, r *dcpb.LockSettingsRequest) (*d
 		t.mu.Lock()
 		t.crowded = true // perhaps now
 		t.mu.Unlock()
-		signal(t.woken)
+		chans.Wake(t.woken)
 	}
 	return out, err
 }

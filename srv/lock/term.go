@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
@@ -163,7 +164,7 @@ func (t *term) observe(ev any) {
 		}
 		for w, ch := range t.waiters {
 			if w.session == ev.Session {
-				signal(ch)
+				chans.Wake(ch)
 			}
 		}
 	case lock.Due:
@@ -186,19 +187,12 @@ func (t *term) observe(ev any) {
 			return
 		}
 	}
-	signal(t.woken)
-}
-
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	chans.Wake(t.woken)
 }
 
 func (t *term) signalLocked(w waiter) {
 	if ch := t.waiters[w]; ch != nil {
-		signal(ch)
+		chans.Wake(ch)
 	}
 }
 

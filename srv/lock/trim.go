@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/lock"
@@ -52,7 +53,7 @@ func (t *term) trim(ctx context.Context) {
 		t.mu.Lock()
 		t.aged = time.Now().Add(time.Duration(max(due-clock, retryAfter.Milliseconds())) * time.Millisecond)
 		t.mu.Unlock()
-		signal(t.woken)
+		chans.Wake(t.woken)
 	}
 	for through > st.Compacted || st.Swept < st.Compacted {
 		res, err := t.do(ctx, t.replica.NewID(), &command.LockCompact{Through: max(through, st.Compacted)})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/internal/gate"
 	"missingos/srv/replica"
 	"missingos/srv/sharedquota"
@@ -53,12 +54,7 @@ type bell chan struct{}
 
 func newBell() bell { return make(bell, 1) }
 
-func (b bell) ring() {
-	select {
-	case b <- struct{}{}:
-	default:
-	}
-}
+func (b bell) ring() { chans.Wake(b) }
 
 // wait returns when the bell has rung or after d; false if ctx has ended. A nil bell never rings.
 func (b bell) wait(ctx context.Context, d time.Duration) bool {

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/leaseclock"
 )
 
@@ -34,10 +35,7 @@ func (a *alarm) run() {
 		if _, err := a.file.Read(b[:]); err != nil {
 			return
 		}
-		select {
-		case a.C <- struct{}{}:
-		default:
-		}
+		chans.Wake(a.C)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -185,12 +186,7 @@ func (c *Conn) revokeLocked(ino file.Ino, ch *change) {
 }
 
 // wake says that there is something to be told.
-func (c *Conn) wake() {
-	select {
-	case c.kick <- struct{}{}:
-	default:
-	}
-}
+func (c *Conn) wake() { chans.Wake(c.kick) }
 
 // waitLocked has ch wait for the acknowledgement of what is told next.
 func (c *Conn) waitLocked(ch *change) {

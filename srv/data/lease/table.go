@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -229,14 +230,7 @@ func (t *Table) Applied() {
 	}
 }
 
-func isDone(c *change) bool {
-	select {
-	case <-c.done:
-		return true
-	default:
-		return false
-	}
-}
+func isDone(c *change) bool { return chans.Closed(c.done) }
 
 // Replaced notes that the whole state was replaced by another replica's.
 func (t *Table) Replaced() {

@@ -9,7 +9,6 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
-	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/policy"
 )
@@ -136,5 +135,3 @@ func (c *Cache) wakeLocked() {
 func (c *Cache) asNode(ctx context.Context) context.Context {
 	return dc.WithPrincipal(ctx, dc.System(c.cfg.Node))
 }
-
-func nudge(kick chan<- struct{}) { chans.Wake(kick) }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
@@ -48,7 +49,7 @@ func (c *Cache) apply(ctx context.Context, e *entry) (answered bool, err error) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.mustWaitLocked(e) {
-		nudge(c.session.hurry)
+		chans.Wake(c.session.hurry)
 		if err := c.waitLocked(ctx); err != nil {
 			return true, err
 		}
@@ -123,7 +124,7 @@ func (c *Cache) appendLocked(d *delegation, e *entry) {
 	s.log, s.logBytes, s.used = append(s.log, e), s.logBytes+e.bytes, e.at
 	c.spent += int64(e.bytes)
 	if len(s.log) == 1 {
-		nudge(s.kick)
+		chans.Wake(s.kick)
 	}
 	inodes, size := s.size()
 	if inodes >= file.MaxDelegated-file.MaxTrashDepth || size > maxCopiedBytes || c.free-c.spent < minFreeBytes ||
@@ -135,7 +136,7 @@ func (c *Cache) appendLocked(d *delegation, e *entry) {
 // drainLocked waits until the changes so far have left the log.
 func (c *Cache) drainLocked(ctx context.Context) error {
 	for s, last := c.session, c.stats.Changes; s != nil && len(s.log) > 0 && s.log[0].number <= last; {
-		nudge(s.hurry)
+		chans.Wake(s.hurry)
 		if err := c.waitLocked(ctx); err != nil {
 			return err
 		}

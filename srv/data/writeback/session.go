@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/retry"
@@ -76,8 +77,8 @@ func (s *session) size() (inodes, sizeBytes int) {
 
 func (s *session) end() {
 	s.ending = true
-	nudge(s.kick)
-	nudge(s.hurry)
+	chans.Wake(s.kick)
+	chans.Wake(s.hurry)
 }
 
 // awaitEndLocked ends s and waits until it is over.

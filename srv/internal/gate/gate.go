@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/data/lease"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
@@ -158,10 +159,7 @@ func (g *Gate) keep(h holds) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.unknown = append(g.unknown, h...)
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
+	chans.Wake(g.wake)
 }
 
 // Run releases what proposals of unknown outcome hold, each time a later command has been applied. It returns when ctx,

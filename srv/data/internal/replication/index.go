@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/storage"
@@ -171,7 +172,7 @@ func (s *blockSet) after(id file.BlockID, limit int) (ids []file.BlockID) {
 func (c *Manager) buildIndex(ctx context.Context) {
 	for {
 		complete, err := c.index.build(c.r.Local)
-		wake(c.wakeFinder)
+		chans.Wake(c.wakeFinder)
 		wait := scanBetween
 		if err != nil {
 			c.say("cannot index the blocks: " + err.Error())

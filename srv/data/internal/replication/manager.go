@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/replica"
@@ -173,13 +174,6 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 	return c
 }
 
-func wake(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // Note has a block looked at soon. node, if not 0, is said to have a bad copy.
 func (c *Manager) Note(id file.BlockID, node dc.NodeID) {
 	c.mu.Lock()
@@ -198,7 +192,7 @@ func (c *Manager) noteLocked(id file.BlockID, node dc.NodeID) {
 	if node != 0 {
 		c.noted[id][node] = true
 	}
-	wake(c.wakeChecker)
+	chans.Wake(c.wakeChecker)
 }
 
 // Recheck has a round begin soon.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 )
@@ -171,7 +172,7 @@ func (c *Manager) setMembersLocked(changed []Member) {
 		c.retryAt = soon
 	}
 	c.dueAfterLocked(0)
-	wake(c.wakeFinder)
+	chans.Wake(c.wakeFinder)
 }
 
 // A targetList holds the nodes that may take copies. Those of a zone are adjacent, and within it those of a rack, so

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/storage"
@@ -310,7 +311,7 @@ func (c *Manager) dueAfter(d time.Duration) {
 func (c *Manager) dueAfterLocked(d time.Duration) {
 	if at := time.Now().Add(d); at.Before(c.dueAt) {
 		c.dueAt = at
-		wake(c.wakeScanner)
+		chans.Wake(c.wakeScanner)
 	}
 }
 

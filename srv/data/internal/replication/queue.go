@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/rate"
 )
@@ -153,7 +154,7 @@ func (c *Manager) pushLocked(e *entry, t task) {
 	l.entries = slices.Insert(l.entries, at, e)
 	q.blocks, q.bytes = q.blocks+1, q.bytes+int64(e.Bytes)
 	c.entries[e.Block] = e
-	wake(c.wakeWorker)
+	chans.Wake(c.wakeWorker)
 }
 
 func (c *Manager) dequeueLocked(e *entry) {
@@ -161,7 +162,7 @@ func (c *Manager) dequeueLocked(e *entry) {
 	q.blocks, q.bytes = q.blocks-1, q.bytes-int64(e.Bytes)
 	delete(c.entries, e.Block)
 	if q.blocks == maxQueued-scanPage {
-		wake(c.wakeFinder)
+		chans.Wake(c.wakeFinder)
 	}
 }
 
@@ -173,7 +174,7 @@ func (c *Manager) work(ctx context.Context) {
 		c.mu.Lock()
 		batches, waiting := c.dispatchLocked(time.Now())
 		if len(c.entries) == 0 {
-			wake(c.wakeScanner)
+			chans.Wake(c.wakeScanner)
 		}
 		c.mu.Unlock()
 		for _, b := range batches {
@@ -255,7 +256,7 @@ func (c *Manager) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool
 		}
 		l.entries[0], l.entries = nil, l.entries[1:]
 	}
-	wake(c.wakeWorker) // the lane may have more that can start
+	chans.Wake(c.wakeWorker) // the lane may have more that can start
 	return batches, 0
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -253,7 +254,7 @@ func (c *Manager) finishLocked(b *batch, outcomes []outcome, failed int) {
 	if len(c.entries)+len(c.retries) == 0 {
 		c.retry = retryFirst
 	}
-	wake(c.wakeWorker)
+	chans.Wake(c.wakeWorker)
 }
 
 // held notes who should hold a block now. c.mu must be held.

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
@@ -78,14 +79,14 @@ func (k *Files) Close() {
 // want is called when something could have been answered from memory under a lease.
 func (k *Files) want() {
 	k.start.Do(func() { k.done.Go(k.run) })
-	nudge(k.kick)
+	chans.Wake(k.kick)
 }
 
 // run connects whenever there is use for it.
 func (k *Files) run() {
 	for {
 		if k.awaited() {
-			nudge(k.kick)
+			chans.Wake(k.kick)
 		}
 		select {
 		case <-k.ctx.Done():

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
@@ -54,7 +55,7 @@ func (l *Rows) Cache(g dc.GroupID, start bool) *Cache {
 		return l.caches[g]
 	}
 	h := &rowHolder{stream: l.leader(g), kick: make(chan struct{}, 1)}
-	h.cache = newCache(l.clock, func() { nudge(h.kick) }, nil)
+	h.cache = newCache(l.clock, func() { chans.Wake(h.kick) }, nil)
 	l.caches[g] = h.cache
 	l.done.Go(func() {
 		h.run(l.node, l.closing)

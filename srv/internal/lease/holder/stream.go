@@ -182,11 +182,3 @@ func (c *leaseStream) renewed(n uint64) {
 		c.cache.renewed(at + leaseclock.Usable(c.ttl))
 	}
 }
-
-// nudge leaves a token in c unless there is one.
-func nudge(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
