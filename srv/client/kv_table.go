@@ -130,8 +130,8 @@ func (k *KV) freeName(ctx context.Context, t Descriptor) error {
 	return k.meta.MarkDropping(ctx, kindTable, t.ID)
 }
 
-// tableLease is the expiring lease that comes with every answer that a table is there. Whoever drops the table waits
-// for all of it. Nodes of 0.12 rely on dc.KVTableLease.
+// tableLease is the expiring lease that comes with every answer that a table is there. Whoever drops the table waits for
+// all of it. Nodes of 0.12 rely on dc.KVTableLease.
 const tableLease = dc.KVTableLease * 11 / 10
 
 // ForgetTable has meta forget a dropped table whose rows are gone.

@@ -3,10 +3,10 @@ package data
 import (
 	"context"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage/command"

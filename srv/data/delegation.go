@@ -6,10 +6,10 @@ import (
 	"math"
 	"slices"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"

@@ -11,11 +11,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"

@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"

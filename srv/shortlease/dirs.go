@@ -92,8 +92,7 @@ func (t *Dirs) Grant(key Key) time.Duration {
 		u.since = now
 	}
 	length := u.earned(now)
-	full := !known && len(t.uses) >= MaxDirs
-	if full || !t.leases.Grant(lease.Key(key), lease.Anybody, time.Time{}, now.Add(length)) {
+	if !known && len(t.uses) >= MaxDirs || !t.leases.Grant(key, lease.Anybody, time.Time{}, now.Add(length)) {
 		return 0
 	}
 	t.uses[key] = use{u.since, now.Add(length + idleAfter)}
@@ -104,7 +103,7 @@ func (t *Dirs) Grant(key Key) time.Duration {
 func (t *Dirs) Shorten(removed Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	dir, brief := Key(lease.Key(removed).Parent()), time.Now().Add(-briefUse)
+	dir, brief := removed.Parent(), time.Now().Add(-briefUse)
 	if u, ok := t.uses[dir]; ok && dir != (Key{}) && u.since.Before(brief) {
 		t.uses[dir] = use{brief, u.idle}
 	}
@@ -123,7 +122,7 @@ func (t *Dirs) ChangeUnless(ctx context.Context, keys []Key, harmless func() boo
 		return func(error) {}, nil
 	}
 	t.mu.Lock()
-	c := t.leases.Begin(dc.RequestID{}, leaseKeys(keys))
+	c := t.leases.Begin(dc.RequestID{}, keys)
 	t.mu.Unlock()
 	free := c.Free
 	if inherited := t.leases.Inherited(); inherited.After(free) && slices.ContainsFunc(keys, t.leasable) {
@@ -149,7 +148,7 @@ func (t *Dirs) end(c *lease.Change, err error) {
 	now := t.leases.End(c)
 	if !c.Free.After(now) { // otherwise this change has not waited, and the next must
 		for _, k := range c.Leased {
-			maps.DeleteFunc(t.uses, func(dir Key, _ use) bool { return k.Covers(lease.Key(dir)) })
+			maps.DeleteFunc(t.uses, func(dir Key, _ use) bool { return k.Covers(dir) })
 		}
 	}
 	if outcomeUnknown(err) {

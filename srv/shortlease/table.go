@@ -13,17 +13,8 @@ import (
 // at most a twentieth of the time.
 const backoff = 20
 
-// A Key names a value. As the key of a change it also covers all below it: an empty Name is the whole table, and the
-// zero Key the whole group.
-type Key lease.Key
-
-func leaseKeys(keys []Key) []lease.Key {
-	converted := make([]lease.Key, len(keys))
-	for i, k := range keys {
-		converted[i] = lease.Key(k)
-	}
-	return converted
-}
+// A Key names a value. As the key of a change it also covers all below it.
+type Key = lease.Key
 
 // A Table has the short leases of the groups of one service. The zero value is ready for use.
 type Table struct {
@@ -46,7 +37,7 @@ func (t *Table) Grant(id dc.GroupID, r *dcpb.ShortLeaseRequest, key Key, asked t
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	g, to := t.groupLocked(id), dc.RequestID{Client: r.Client, Seq: r.Seq}
-	return !asked.IsZero() && g.unknown.IsZero() && g.Grant(lease.Key(key), to, asked, asked.Add(dc.ShortLease))
+	return !asked.IsZero() && g.unknown.IsZero() && g.Grant(key, to, asked, asked.Add(dc.ShortLease))
 }
 
 // Change waits, for at most dc.ShortLease, until the request by may change keys. The caller then proposes its command,
@@ -77,7 +68,7 @@ func (t *Table) Await(id dc.GroupID, by dc.RequestID, key Key) {
 func (t *Table) begin(id dc.GroupID, by dc.RequestID, keys []Key) (*group, *lease.Change) {
 	t.mu.Lock()
 	g := t.groupLocked(id)
-	c := g.Begin(by, leaseKeys(keys))
+	c := g.Begin(by, keys)
 	wait := c.Free.Sub(c.Began)
 	if wait > 0 {
 		g.Pause(c.Began.Add(backoff * wait))

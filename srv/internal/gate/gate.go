@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/internal/lease"
 	"missingos/srv/replica"
 	"missingos/srv/shortlease"
 )

@@ -45,8 +45,7 @@ type Leases interface {
 type Notifier = func(node uint64, off, length int64) fuse.Status
 
 // A Cache knows what the kernel may keep of one connection, and takes it back. See
-// docs/design/mount.md#kernel-cache. mu is taken before the locks of datafs and its service, and nothing blocks
-// under it.
+// docs/design/mount.md#kernel-cache. mu is taken before the locks of datafs and its service, and nothing blocks under it.
 type Cache struct {
 	leases Leases
 	// Set before the first request.

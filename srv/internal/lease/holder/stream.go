@@ -149,8 +149,8 @@ func (c *leaseStream) overdue(now time.Duration) bool {
 	return now-c.last > 2*c.ttl
 }
 
-// receive returns the leader's next message, once the cache has taken in its renewal and its revocation. The caller
-// must acknowledge the revocation.
+// receive returns the leader's next message, once the cache has taken in its renewal and its revocation. The caller must
+// acknowledge the revocation.
 func (c *leaseStream) receive() (*dcpb.DataLeasesReply, error) {
 	m, err := c.stream.Recv()
 	if err != nil {

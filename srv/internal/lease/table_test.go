@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/lease"
 )
 
 const ttl = time.Second

@@ -6,9 +6,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"missingos/srv/data/lease"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/lease"
 )
 
 const claimed file.Ino = 7
