@@ -17,14 +17,17 @@ const maxSize = 1 << 63
 var sizeForm = regexp.MustCompile(`^\+?([0-9.]+(?:E[+-]?\d+)?)(?: ?(?:([` + prefixes + `])(?:I|B|IB)?|B))?$`)
 
 // ParseSize reads bytes, as in 4096, 64K, 1.5G, 512Mi, 4GB, "2 GiB" or 1e9, and drops a fraction of a byte. All units
-// are powers of 1024, in either case.
+// are powers of 1024, in either case. A decimal point needs a unit: 1.5 or 500.000 is a mistake for something larger.
 func ParseSize(word string) (uint64, error) {
 	bytes, err := ParseFractionalSize(word)
 	if err != nil {
 		return 0, err
 	}
+	number, shift := splitSize(word)
+	if shift == 0 && strings.Contains(number, ".") && !strings.Contains(number, "E") {
+		return 0, fmt.Errorf("%.40q is not a whole number of bytes; add a unit, as in 1.5G", word)
+	}
 	if bytes >= 1<<53 { // a float64 may have lost the last digits of a whole number
-		number, shift := splitSize(word)
 		if n, err := strconv.ParseUint(number, 10, 64); err == nil {
 			return min(n<<shift, maxSize), nil
 		}
@@ -64,7 +67,8 @@ func ParseRate(word string) (uint64, error) {
 	if strings.HasSuffix(size, "b") {
 		return 0, fmt.Errorf("%.40q may mean bits; write bytes per second, such as 50M or 50MB/s", word)
 	}
-	return ParseSize(size)
+	bytes, err := ParseFractionalSize(size)
+	return uint64(bytes), err
 }
 
 // FormatSize writes bytes exactly, in the largest unit up to T that divides them: 4097, 64K, 1536M.

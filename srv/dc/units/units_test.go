@@ -44,6 +44,7 @@ func TestSizes(t *testing.T) {
 	for says, words := range map[string][]string{
 		"is negative":      {"-1", "-1.5G"},
 		"more than 8192P":  {"8193P", "1e999", "18446744073709551616"},
+		"add a unit":       {"1.5", "500.000", "2.5B"},
 		"less than a byte": {"0.5", "1e-9K"},
 		"is not a size":    {"", "K", ".", "NaN", "Inf", "0x10", "1_000", "1,5G", "1.2.3", "1E", "1iB", "1 ", "1M/s"},
 	} {
