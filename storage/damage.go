@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"syscall"
+	"time"
 
 	"github.com/dgraph-io/badger/v4"
 
 	"missingos/srv/dc"
-	"missingos/srv/dc/rate"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -115,8 +116,10 @@ func (s *Shard) Scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	limiter := rate.Limiter{PerSecond: scrubBytesPerSecond}
-	pace := func(bytes int) error { return limiter.Wait(ctx, bytes) }
+	pace := func(bytes int) error { // unlike a rate limiter, this also leaves a slow disk time for others
+		retry.Sleep(ctx, time.Duration(bytes)*time.Second/scrubBytesPerSecond)
+		return ctx.Err()
+	}
 	// Files that were never checkpointed may be torn by a power cut; they are discarded when the shard is opened.
 	if s.Durable().Index > 0 || !s.Stats().Shelved {
 		err = unreadable(verifyTables(g.path, pace))
