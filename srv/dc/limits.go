@@ -41,7 +41,8 @@ const (
 	MinKVRangeBytes = 64 * KiB
 	MaxKVRangeBytes = GiB
 	KVRangeLoad     = 2500 // operations a second, the default: a group that does more for a table shares it with another
-	// KVTableLease is how long a node believes that a table is there once its home has said so. A drop waits that long.
+	// KVTableLease is how long at most a node believes that a table is there once its home has said so. A drop waits a
+	// little longer.
 	KVTableLease = 25 * time.Millisecond
 
 	MaxLockFiles      = 1_000_000 // files and directories of /dc/lock

@@ -4,10 +4,14 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"missingos/srv/dc"
 )
+
+// maxDepth is how many components the name under an expiring lease can have. A grant takes time for each.
+const maxDepth = 16
 
 // Anybody is the holder of an expiring lease that no request gives up.
 var Anybody = dc.RequestID{Seq: math.MaxUint64}
@@ -64,7 +68,7 @@ func (e *Expiring) Grant(key Key, to dc.RequestID, read, until time.Time) bool {
 	if read.IsZero() {
 		read = now.Add(time.Nanosecond) // after each change that has ended
 	}
-	if now.Sub(read) >= dc.ShortLease || read.Before(e.resume) {
+	if now.Sub(read) >= dc.ShortLease || read.Before(e.resume) || strings.Count(key.Name, "/") >= maxDepth {
 		return false
 	}
 	covers := func(k Key) bool { return k.Covers(key) }

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -63,4 +64,14 @@ func TestAClientDoesNotWaitForItsOwnLeaseOnceTheOthersHaveExpired(t *testing.T) 
 			t.Errorf("it waits %v", c.Free.Sub(c.Began))
 		}
 	})
+}
+
+func TestAVeryDeepNameGetsNoExpiringLease(t *testing.T) {
+	e := NewExpiring(time.Second, false)
+	for depth, want := range map[int]bool{maxDepth: true, maxDepth + 1: false} {
+		key := Key{Name: strings.Repeat("d/", depth-1) + "f"}
+		if got := e.Grant(key, Anybody, time.Time{}, time.Now().Add(time.Second)); got != want {
+			t.Errorf("%d components: granted is %v", depth, got)
+		}
+	}
 }
