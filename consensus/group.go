@@ -476,10 +476,7 @@ func (r replica) Rebuild(ctx context.Context, req *transport.RebuildRequest) err
 	if leader, _ := r.g.Leader(); uint64(leader) != req.From {
 		return dc.Errorf(dc.Denied, "rebuild", r.g.cfg.ID.String(), "node n%d is not the leader", req.From)
 	}
-	var from []dc.NodeID
-	for _, n := range req.Sources {
-		from = append(from, dc.NodeID(n))
-	}
+	from := dc.ConvertIDs[dc.NodeID](req.Sources)
 	return r.g.Rebuild(req.Why, from)
 }
 

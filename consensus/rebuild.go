@@ -242,7 +242,9 @@ func (g *Group) condemn(ctx context.Context, c *Compared) {
 		if n == g.host.cfg.Node {
 			err = g.Rebuild(why, right)
 		} else {
-			err = g.host.transport.Rebuild(ctx, n, &transport.RebuildRequest{Group: uint64(g.cfg.ID), Why: why, Sources: numbers(right)})
+			err = g.host.transport.Rebuild(ctx, n, &transport.RebuildRequest{
+				Group: uint64(g.cfg.ID), Why: why, Sources: dc.ConvertIDs[uint64](right),
+			})
 		}
 		if err != nil {
 			g.log.Error("cannot rebuild a replica that differs from the majority", "node", n.String(), "err", err)
@@ -256,12 +258,4 @@ func nodesText(nodes []dc.NodeID) string {
 		names[i] = n.String()
 	}
 	return strings.Join(names, ", ")
-}
-
-func numbers(nodes []dc.NodeID) []uint64 {
-	out := make([]uint64, len(nodes))
-	for i, n := range nodes {
-		out[i] = uint64(n)
-	}
-	return out
 }

@@ -106,10 +106,8 @@ func (d *Data) nodes() []dc.NodeID {
 	return d.c.cfg.Directory.Replicas(g)
 }
 
-// candidates orders this node's peers for a new block: this one, then the others in random order, then suspects, then
-// those that had no room a moment ago. Of equals, those come first that fail together least.
-func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers, replicas) }
-
+// order orders peers for a new block: this node, then the others in random order, then suspects, then those that had no
+// room a moment ago. Of equals, those come first that fail together least.
 func (d *Data) order(peers []dc.NodeID, copies int) []dc.NodeID {
 	nodes := slices.Clone(peers)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })

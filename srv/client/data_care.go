@@ -165,9 +165,7 @@ func (d *Data) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []file.Fetch
 	q := &dcpb.BlockFetchRequest{}
 	for _, b := range blocks {
 		f := &dcpb.BlockFetch{Block: b.Block.Bytes(), Size: uint32(b.Bytes), Uncompressed: b.Uncompressed}
-		for _, n := range b.From {
-			f.Nodes = append(f.Nodes, uint64(n))
-		}
+		f.Nodes = dc.ConvertIDs[uint64](b.From)
 		q.Blocks = append(q.Blocks, f)
 	}
 	err = d.onBlocks(ctx, n, fetchTimeout, func(ctx context.Context, s dcpb.BlockClient, h *dcpb.Header) error {

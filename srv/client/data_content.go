@@ -169,9 +169,7 @@ func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
 			return c, err
 		}
 		x := file.Extent{Off: e.Off, Len: e.Len, Block: id, BlockOff: e.BlockOff}
-		for _, n := range e.Nodes {
-			x.Nodes = append(x.Nodes, dc.NodeID(n))
-		}
+		x.Nodes = dc.ConvertIDs[dc.NodeID](e.Nodes)
 		c.Extents = append(c.Extents, x)
 	}
 	return c, nil
@@ -245,11 +243,7 @@ func (d *Data) Append(ctx context.Context, a file.Append) (at file.Attr, off int
 }
 
 func locationMessage(l file.Location) *dcpb.DataLocation {
-	m := &dcpb.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}
-	for _, n := range l.Nodes {
-		m.Nodes = append(m.Nodes, uint64(n))
-	}
-	return m
+	return &dcpb.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes), Nodes: dc.ConvertIDs[uint64](l.Nodes)}
 }
 
 // HeldBlocks tells what the metadata know of blocks on this node. Any group may have them, and two while a slot moves: no answer of one is no answer.

@@ -87,10 +87,7 @@ func (g *dataGroup) Heard(m *dcpb.DataLeasesReply) (ack *dcpb.DataLeasesRequest)
 }
 
 func (d *Data) tellRevoked(numbers []uint64) {
-	inos := make([]file.Ino, len(numbers))
-	for i, n := range numbers {
-		inos[i] = file.Ino(n)
-	}
+	inos := dc.ConvertIDs[file.Ino](numbers)
 	d.tell(func(k file.Keeper) { k.Revoked(inos) })
 }
 

@@ -75,3 +75,6 @@ func TestWritersSpreadTheirPeersOverAllNodes(t *testing.T) {
 		}
 	}
 }
+
+// candidates orders the peers for a block with the default number of copies.
+func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers, replicas) }

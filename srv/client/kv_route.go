@@ -129,11 +129,8 @@ func (l kvLayout) with(home dc.GroupID, said map[dc.GroupID]*dcpb.KVStatReply) *
 	return &l
 }
 
-func membersOf(home *dcpb.KVStatReply) (members []dc.GroupID) {
-	for _, g := range home.Members {
-		members = append(members, dc.GroupID(g))
-	}
-	return members
+func membersOf(home *dcpb.KVStatReply) []dc.GroupID {
+	return dc.ConvertIDs[dc.GroupID](home.Members)
 }
 
 // claimsOf lists the ranges that groups serve, by their starts.

@@ -155,9 +155,7 @@ func (m *Meta) TopicGroups(ctx context.Context, want int) (groups []dc.GroupID, 
 		reply, err = dcpb.NewMetaClient(cc).TopicGroups(ctx, &dcpb.MetaGroupsRequest{Header: h, Want: uint32(want)})
 		return err
 	})
-	for _, g := range reply.GetGroups() {
-		groups = append(groups, dc.GroupID(g))
-	}
+	groups = dc.ConvertIDs[dc.GroupID](reply.GetGroups())
 	return groups, reply.GetComing(), err
 }
 

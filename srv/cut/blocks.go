@@ -81,10 +81,7 @@ func (l *blockList) fill(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		block := Block{ID: id, Size: int(b.Size), Optional: b.Optional}
-		for _, n := range b.Nodes {
-			block.Nodes = append(block.Nodes, dc.NodeID(n))
-		}
+		block := Block{ID: id, Size: int(b.Size), Optional: b.Optional, Nodes: dc.ConvertIDs[dc.NodeID](b.Nodes)}
 		l.page, l.after = append(l.page, block), b.Id
 	}
 	return nil
@@ -95,9 +92,7 @@ func (l *blockList) fill(ctx context.Context) error {
 // An optional block is then returned empty.
 func (c *Cut) ReadBlock(ctx context.Context, b Block) ([]byte, error) {
 	block := &cutpb.Block{Id: b.ID.Bytes(), Size: uint32(b.Size), Optional: b.Optional}
-	for _, n := range b.Nodes {
-		block.Nodes = append(block.Nodes, uint64(n))
-	}
+	block.Nodes = dc.ConvertIDs[uint64](b.Nodes)
 	reply, err := call(ctx, c.client.ReadBlock, &cutpb.ReadBlockRequest{Block: block})
 	return reply.GetData(), err
 }

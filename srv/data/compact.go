@@ -146,9 +146,7 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 		return err
 	}
 	c := &command.DataCompact{Ino: uint64(ino), Block: &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}}
-	for _, n := range l.Nodes {
-		c.Block.Nodes = append(c.Block.Nodes, uint64(n))
-	}
+	c.Block.Nodes = dc.ConvertIDs[uint64](l.Nodes)
 	for _, e := range stretch.Extents {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
 	}

@@ -81,9 +81,7 @@ func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32)
 	out.To = to
 	for _, e := range extents {
 		w := &dcpb.DataExtent{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff}
-		for _, n := range e.Nodes {
-			w.Nodes = append(w.Nodes, uint64(n))
-		}
+		w.Nodes = dc.ConvertIDs[uint64](e.Nodes)
 		out.Extents = append(out.Extents, w)
 	}
 	return out

@@ -55,11 +55,7 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 				return err
 			}
 			h, _ := data.Held(rd, id)
-			place := &dcpb.DataPlace{}
-			for _, n := range h.Nodes {
-				place.Nodes = append(place.Nodes, uint64(n))
-			}
-			out.Places = append(out.Places, place)
+			out.Places = append(out.Places, &dcpb.DataPlace{Nodes: dc.ConvertIDs[uint64](h.Nodes)})
 			if q.Ino != 0 && len(h.Nodes) == 1 && h.Layout.Replicas() > 1 {
 				single = append(single, id)
 			}

@@ -60,3 +60,15 @@ type RequestID struct {
 	Issued int64  // when the mutation was first issued, cluster clock, Unix milliseconds
 	Fence  Fence  // a condition on the mutation
 }
+
+// ConvertIDs copies ids into a slice of another type, such as the plain numbers of a message. It returns nil for none.
+func ConvertIDs[To, From ~uint64](ids []From) []To {
+	if len(ids) == 0 {
+		return nil
+	}
+	out := make([]To, len(ids))
+	for i, id := range ids {
+		out[i] = To(id)
+	}
+	return out
+}

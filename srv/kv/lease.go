@@ -152,9 +152,7 @@ func (s leaseService) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVLe
 	}
 	reply, ids := &dcpb.KVLeasedReply{Answer: answer}, neededLeases(r.Table, r.Key, answer.Row)
 	if grant && !answer.Unfinished && len(conn.Grant(since, ids...)) == 0 {
-		for _, id := range ids {
-			reply.Leases = append(reply.Leases, uint64(id))
-		}
+		reply.Leases = dc.ConvertIDs[uint64](ids)
 	}
 	return reply, nil
 }

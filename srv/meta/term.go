@@ -165,10 +165,7 @@ func (s *Service) change(ctx context.Context, t *term, p placement) error {
 	t.mu.Lock()
 	delete(t.groups, p.group) // what heartbeats are answered by until the next look
 	t.mu.Unlock()
-	nodes := make([]uint64, len(p.nodes))
-	for i, n := range p.nodes {
-		nodes[i] = uint64(n)
-	}
+	nodes := dc.ConvertIDs[uint64](p.nodes)
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
 	_, err := t.do(ctx, t.replica.NewID(), &command.MetaCommand{
@@ -246,9 +243,7 @@ func (s *Service) linklessViewLocked(t *term, rec *records) *view {
 	}
 	for _, g := range rec.groups {
 		vg := viewGroup{id: dc.GroupID(g.Id), name: g.Name, version: g.Version, want: int(g.Want), pinned: g.Pinned, prefer: dc.NodeID(g.Prefer)}
-		for _, n := range g.Nodes {
-			vg.desired = append(vg.desired, dc.NodeID(n))
-		}
+		vg.desired = dc.ConvertIDs[dc.NodeID](g.Nodes)
 		t.factsLocked(v, &vg)
 		v.groups = append(v.groups, vg)
 	}

@@ -140,11 +140,7 @@ func (d *directory) Replicas(g dc.GroupID) []dc.NodeID {
 }
 
 func desiredNodes(g *dcpb.MetaMapGroup) []dc.NodeID {
-	nodes := make([]dc.NodeID, len(g.Nodes))
-	for i, n := range g.Nodes {
-		nodes[i] = dc.NodeID(n)
-	}
-	return nodes
+	return dc.ConvertIDs[dc.NodeID](g.Nodes)
 }
 
 func (d *directory) group(g dc.GroupID) (*dcpb.MetaMapGroup, bool) {

@@ -98,9 +98,7 @@ func (m *Member) Blocks(_ context.Context, req *cutpb.PageRequest) (*cutpb.Block
 	reply := &cutpb.BlocksReply{}
 	for _, h := range page {
 		b := &cutpb.Block{Id: h.Block.Bytes(), Size: uint32(h.Bytes), Optional: h.Layout.Reduced()}
-		for _, n := range h.Nodes {
-			b.Nodes = append(b.Nodes, uint64(n))
-		}
+		b.Nodes = dc.ConvertIDs[uint64](h.Nodes)
 		reply.Blocks = append(reply.Blocks, b)
 	}
 	return reply, nil

@@ -145,10 +145,7 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 	case <-ctx.Done():
 		return nil, dc.Wrap(ctx.Err(), "backup", "")
 	}
-	var nodes []dc.NodeID
-	for _, n := range req.Block.Nodes {
-		nodes = append(nodes, dc.NodeID(n))
-	}
+	nodes := dc.ConvertIDs[dc.NodeID](req.Block.Nodes)
 	if req.Block.Optional && c.outOfReach(ctx, req, nodes) { // without a timeout for each of that node's blocks
 		return &cutpb.ReadBlockReply{}, nil
 	}

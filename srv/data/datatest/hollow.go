@@ -113,10 +113,7 @@ func (h *Hollow) Commit(n int, place func(i int) (file.BlockID, []dc.NodeID)) er
 		c := &command.DataCommit{Ino: f.Inode.Ino}
 		for i := range min(perFile, n-first) {
 			id, nodes := place(first + i)
-			l := &command.DataLocation{Block: id.Bytes(), Size: HollowBlockBytes}
-			for _, node := range nodes {
-				l.Nodes = append(l.Nodes, uint64(node))
-			}
+			l := &command.DataLocation{Block: id.Bytes(), Size: HollowBlockBytes, Nodes: dc.ConvertIDs[uint64](nodes)}
 			piece := &command.DataPiece{Off: int64(i) * HollowBlockBytes, Len: HollowBlockBytes, Block: l.Block}
 			c.Blocks, c.Pieces = append(c.Blocks, l), append(c.Pieces, piece)
 		}

@@ -105,9 +105,5 @@ func (c *Cache) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Loca
 }
 
 func location(l file.Location) *command.DataLocation {
-	m := &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}
-	for _, n := range l.Nodes {
-		m.Nodes = append(m.Nodes, uint64(n))
-	}
-	return m
+	return &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes), Nodes: dc.ConvertIDs[uint64](l.Nodes)}
 }

@@ -181,10 +181,7 @@ func (c *Cache) finish(ctx context.Context, s *session, failure error) {
 func (c *Cache) handBack(ctx context.Context, d *delegation) {
 	ctx, cancel := context.WithTimeout(ctx, handBackWithin)
 	defer cancel()
-	var inos []uint64
-	for _, ino := range d.rows.Inos() {
-		inos = append(inos, uint64(ino))
-	}
+	inos := dc.ConvertIDs[uint64](d.rows.Inos())
 	q := &dcpb.DataWriteBackRequest{Batch: command.Append(nil, &command.DataBatch{Delegation: d.id})}
 	if _, err := c.WriteBack(ctx, d.group, q, nil, inos); err != nil {
 		c.cfg.Log.Debug("cannot end a delegation", "err", err)

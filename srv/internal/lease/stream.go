@@ -72,10 +72,7 @@ func (v *Stream) tell() error {
 		}
 	}
 	for inos, number := v.Conn.Told(); len(inos) > 0; inos, number = v.Conn.Told() {
-		m := &dcpb.DataLeasesReply{Revocation: number}
-		for _, ino := range inos {
-			m.Revoked = append(m.Revoked, uint64(ino))
-		}
+		m := &dcpb.DataLeasesReply{Revocation: number, Revoked: dc.ConvertIDs[uint64](inos)}
 		if err := v.Send(m); err != nil {
 			return err
 		}

@@ -116,9 +116,6 @@ func holding(id file.BlockID, row *command.DataBlock) Holding {
 	return Holding{Location: l, Refs: int(row.Refs)}
 }
 
-func nodesOf(row *command.DataBlock) (nodes []dc.NodeID) {
-	for _, n := range row.GetNodes() {
-		nodes = append(nodes, dc.NodeID(n))
-	}
-	return nodes
+func nodesOf(row *command.DataBlock) []dc.NodeID {
+	return dc.ConvertIDs[dc.NodeID](row.GetNodes())
 }

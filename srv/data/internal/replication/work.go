@@ -110,7 +110,8 @@ func (c *Manager) do(ctx context.Context, b *batch) {
 			continue
 		}
 		relocate.Moves = append(relocate.Moves, &command.DataMove{
-			Block: t.block.Bytes(), Was: numbers(t.was), Now: numbers(t.now), Gone: numbers(t.gone),
+			Block: t.block.Bytes(), Was: dc.ConvertIDs[uint64](t.was), Now: dc.ConvertIDs[uint64](t.now),
+			Gone: dc.ConvertIDs[uint64](t.gone),
 		})
 		moved = append(moved, i)
 	}
@@ -284,14 +285,6 @@ func (c *Manager) relocate(ctx context.Context, m *command.DataRelocate) (*comma
 	return c.propose(ctx, &command.DataCommand{
 		Version: data.FirstVersion, Op: &command.DataCommand_Relocate{Relocate: m},
 	})
-}
-
-func numbers(nodes []dc.NodeID) []uint64 {
-	all := make([]uint64, len(nodes))
-	for i, n := range nodes {
-		all[i] = uint64(n)
-	}
-	return all
 }
 
 // tally counts what came of tasks. c.mu must be held.

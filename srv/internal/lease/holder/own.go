@@ -52,11 +52,7 @@ func (o *Change) Hold() *dcpb.Hold {
 	if o.conn == 0 {
 		return nil
 	}
-	h := &dcpb.Hold{Connection: o.conn}
-	for _, ino := range o.Inos {
-		h.Own = append(h.Own, uint64(ino))
-	}
-	return h
+	return &dcpb.Hold{Connection: o.conn, Own: dc.ConvertIDs[uint64](o.Inos)}
 }
 
 // Named gives what a name is known to name; 0 if that is not known.
