@@ -153,6 +153,7 @@ func FuzzParseNeverPanicsAndCanonicalParses(f *testing.F) {
 	f.Add("#!/bin/sh\n#dc name=a count=2\n")
 	f.Add("command: [a]\nenv: {A: b}\n")
 	f.Add(fullYAML)
+	f.Add(volumesYAML)
 	f.Add(fullScript)
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse([]byte(text))

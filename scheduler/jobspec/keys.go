@@ -34,6 +34,7 @@ func (s *Spec) keys() []key {
 		{"env", s.env(), "environment variables"},
 		{"secrets", s.secrets(), "names in /dc/auth/secrets, which a task finds in /run/secrets"},
 		{"mounts", s.mounts(), "the only paths of /dc that a task sees, each with ro or rw"},
+		{"volumes", s.volumes(), "by path in the task: {source: /dc/data/PATH} or {local: NAME}, read-only, exclusive"},
 		{"ports", s.ports(), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
 		{"metrics", text(&s.Metrics, checkPortName), "the name of a port whose /metrics is scraped into /dc/metrics"},
 		{"network", s.network(), "host, or private for a network of its own with only the services in connect"},

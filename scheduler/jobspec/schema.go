@@ -44,6 +44,8 @@ func (k *key) schema() object {
 		o["enum"] = kinds
 	case k.name == "oom":
 		o["enum"], o["default"] = []string{"report", "fail"}, items[0]
+	case k.form == volumesForm:
+		o["type"], o["additionalProperties"] = []string{"object", "array", "string"}, volumesSchema()
 	case k.name == "time" || k.name == "array":
 		o["type"] = []string{"string", "integer"}
 	case k.form == numberForm || k.form == flagForm:

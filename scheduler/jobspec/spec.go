@@ -43,6 +43,7 @@ type Spec struct {
 	Host    bool
 	Env     map[string]string
 	Mounts  map[string]bool // by path below /dc: whether it may be changed
+	Volumes []Volume        // sorted by target
 	Ports   []Port
 	Metrics string   // the name of the port whose /metrics is scraped
 	Secrets []string // names in /dc/auth/secrets
@@ -151,7 +152,7 @@ func (s *Spec) Requires() []Constraint {
 	if s.Image != "" {
 		all = append(all, Constraint{ImagesLabel, "==", "true"})
 	}
-	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || s.Private {
+	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || len(s.Volumes) > 0 || s.Private {
 		all = append(all, Constraint{SandboxLabel, "==", "true"})
 	}
 	return all

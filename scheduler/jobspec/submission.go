@@ -27,15 +27,16 @@ type Submission struct {
 	// Warnings name the lines that have no effect, or perhaps another one than their author meant.
 	Warnings []string
 
-	// OOMLine is the line of the key oom, if Text has it.
-	OOMLine int
-
-	// EndLinesLine is likewise the line of end-lines.
-	EndLinesLine int
+	// Key013 is a key of Text that is new in release 0.13, if it has one, and Key013Line is its line.
+	Key013     string
+	Key013Line int
 
 	// UnitBLine is likewise the line of a size with the unit B.
 	UnitBLine int
 }
+
+// keys013 are the keys that release 0.12 cannot read.
+var keys013 = []string{"oom", "end-lines", "volumes"}
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
@@ -67,11 +68,10 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if shut != nil && kept.newer != "" {
 		return nil, dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", cmp.Or(p.newer, kept.newer), shut)
 	}
-	if _, said := kept.seen["oom"]; said {
-		sub.OOMLine = p.seen["oom"].line
-	}
-	if _, said := kept.seen["end-lines"]; said {
-		sub.EndLinesLine = p.seen["end-lines"].line
+	for _, name := range keys013 {
+		if _, said := kept.seen[name]; said {
+			sub.Key013, sub.Key013Line = name, p.seen[name].line
+		}
 	}
 	if kept.unitBLine != 0 {
 		sub.UnitBLine = p.unitBLine
@@ -84,10 +84,8 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 
 // CheckFormat013 refuses a spec that release 0.12 cannot read while the gate of 0.13 is shut.
 func (s *Submission) CheckFormat013(format013 dc.Gate) error {
-	if shut := format013.Check(); shut != nil && s.OOMLine != 0 {
-		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: oom: %w", s.OOMLine, shut)
-	} else if shut != nil && s.EndLinesLine != 0 {
-		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: end-lines: %w", s.EndLinesLine, shut)
+	if shut := format013.Check(); shut != nil && s.Key013 != "" {
+		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: %s: %w", s.Key013Line, s.Key013, shut)
 	} else if shut != nil && s.UnitBLine != 0 {
 		return dc.Errorf(dc.Unsupported, "job.parse", "", "line %d: the unit B: %w", s.UnitBLine, shut)
 	}

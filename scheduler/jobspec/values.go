@@ -27,6 +27,7 @@ const (
 	listForm
 	commandForm // a list, or a line for the shell
 	mapForm     // its items are NAME=VALUE
+	volumesForm // a mapping of mappings: set takes the short form of an item, and get gives YAML
 )
 
 // A value reads and writes one field. Of lists and mappings set takes one item and get gives all.

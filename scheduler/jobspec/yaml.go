@@ -96,6 +96,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 		return p.setItems(k, v, 1)
 	case v.Kind == yaml.MappingNode && k.form == mapForm:
 		return p.setItems(k, v, 2)
+	case v.Kind == yaml.MappingNode && k.form == volumesForm:
+		return p.setVolumes(k, v)
 	}
 	return refuse(place(v), "%s: want a list, [a, b]", name)
 }
@@ -202,12 +204,13 @@ func flow(f form, items []string) string {
 			items[i] = quote(name) + ": " + quote(v)
 		case commandForm:
 			items[i] = strconv.Quote(item)
+		case volumesForm:
 		default:
 			items[i] = quote(item)
 		}
 	}
 	switch f {
-	case mapForm:
+	case mapForm, volumesForm:
 		return "{" + strings.Join(items, ", ") + "}"
 	case listForm, commandForm:
 		return "[" + strings.Join(items, ", ") + "]"

@@ -1,0 +1,257 @@
+package jobspec
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"gopkg.in/yaml.v3"
+
+	"missingos/srv/dc"
+)
+
+// MaxVolumes limits the volumes of a spec.
+const MaxVolumes = 16
+
+// A Volume is a directory or a file that a task sees at a path of its own. It has either Source or Local.
+type Volume struct {
+	Target    string // absolute and clean
+	Source    string // clean, in [DataPath], with the variables that [Volume.SourceFor] replaces
+	Local     string // the name of a directory on the node's disk
+	ReadOnly  bool
+	Exclusive bool // one task at a time in the whole cluster has Source
+}
+
+// sourceVariables are those of a task's environment that a source may contain.
+var sourceVariables = []string{"DC_INDEX", "DC_JOB", "DC_NODE"}
+
+// reservedTargets are mounted by the sandbox. No volume may be at, in or above one of them.
+var reservedTargets = []string{"/dc", "/dev", "/proc", "/sys", "/run/secrets"}
+
+// SourceFor returns the source of the task that has these DC_ variables.
+func (v Volume) SourceFor(env map[string]string) string {
+	return os.Expand(v.Source, func(name string) string { return env[name] })
+}
+
+// Overlap tells whether two clean paths are the same, or one is inside the other.
+func Overlap(a, b string) bool { return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b, a+"/") }
+
+// volumes takes the short form: TARGET=SOURCE or TARGET=local:NAME, followed by :read-only and :exclusive.
+func (s *Spec) volumes() value {
+	set := func(item string) error {
+		target, rest, ok := strings.Cut(item, "=")
+		if !ok {
+			return fmt.Errorf("%.80q is not TARGET=SOURCE", item)
+		}
+		v := Volume{Target: target}
+		rest, local := strings.CutPrefix(rest, "local:")
+		words := strings.Split(rest, ":")
+		if local {
+			v.Local = words[0]
+		} else {
+			v.Source = words[0]
+		}
+		for _, option := range words[1:] {
+			switch option {
+			case "read-only", "ro":
+				v.ReadOnly = true
+			case "exclusive":
+				v.Exclusive = true
+			default:
+				return fmt.Errorf("%.80s: %.40q is neither read-only nor exclusive", target, option)
+			}
+		}
+		return s.addVolume(v)
+	}
+	return value{volumesForm, set, func() (all []string) {
+		for _, v := range s.Volumes {
+			all = append(all, v.yaml())
+		}
+		return all
+	}}
+}
+
+// fields are bound to v, like the keys of a spec.
+func (v *Volume) fields() []key {
+	unchecked := func(string) error { return nil }
+	return []key{
+		{"source", text(&v.Source, unchecked), "a directory or a file in /dc/data; may contain $" +
+			strings.Join(sourceVariables, ", $")},
+		{"local", text(&v.Local, unchecked), "in place of source: the name of a directory on the node's disk"},
+		{"read-only", boolean(&v.ReadOnly), "the task cannot change the volume"},
+		{"exclusive", boolean(&v.Exclusive), "one task at a time has the source, and earlier ones are fenced"},
+	}
+}
+
+func (v Volume) yaml() string {
+	var said []string
+	for _, f := range v.fields() {
+		if text := f.get()[0]; text != "" && (f.form != flagForm || text == "true") {
+			said = append(said, f.name+": "+quote(text))
+		}
+	}
+	return quote(v.Target) + ": {" + strings.Join(said, ", ") + "}"
+}
+
+// setVolumes reads the mapping of targets to their fields, or to the short form.
+func (p *parser) setVolumes(k *key, m *yaml.Node) error {
+	for pair := range slices.Chunk(m.Content, 2) {
+		target, fields := pair[0], pair[1]
+		var err error
+		switch {
+		case fields.Kind == yaml.MappingNode:
+			err = p.setVolume(target, fields)
+		case fields.Kind != yaml.ScalarNode || isNull(fields) || strings.Contains(target.Value, "="):
+			err = refuse(place(fields), "volumes: %.80s: want a mapping such as {source: /dc/data/db}", target.Value)
+		default:
+			err = p.set(place(target), k, target.Value+"="+fields.Value)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *parser) setVolume(target, m *yaml.Node) error {
+	v := Volume{Target: target.Value}
+	var names, said []string
+	fields := v.fields()
+	for _, f := range fields {
+		names = append(names, f.name)
+	}
+	for pair := range slices.Chunk(m.Content, 2) {
+		name, n := pair[0].Value, pair[1]
+		var err error
+		switch i := slices.Index(names, name); {
+		case i < 0:
+			err = fmt.Errorf("unknown key; %s", suggest(name, names))
+		case slices.Contains(said, name):
+			err = errors.New("given twice")
+		case n.Kind != yaml.ScalarNode || isNull(n) || n.Value == "":
+			err = errors.New("want a single value")
+		case n.Tag == "!!bool" && fields[i].form == flagForm:
+			err = fields[i].set(strings.ToLower(n.Value))
+		default:
+			p.checkTag("volumes", n)
+			err = fields[i].set(n.Value)
+		}
+		if err != nil {
+			return refuse(place(pair[0]), "volumes: %.80s: %.40s: %v", v.Target, name, err)
+		}
+		said = append(said, name)
+	}
+	if err := p.spec.addVolume(v); err != nil {
+		return refuse(place(target), "volumes: %v", err)
+	}
+	return nil
+}
+
+// addVolume keeps the volumes sorted by target, so that their order in a spec does not restart tasks.
+func (s *Spec) addVolume(v Volume) error {
+	if len(s.Volumes) == MaxVolumes {
+		return fmt.Errorf("more than %d (MaxVolumes)", MaxVolumes)
+	}
+	if err := cmp.Or(checkTarget(v.Target), v.checkSource()); err != nil {
+		return fmt.Errorf("%.80s: %w", v.Target, err)
+	}
+	if v.Target = path.Clean(v.Target); v.Source != "" {
+		v.Source = path.Clean(v.Source)
+	}
+	for _, other := range s.Volumes {
+		if Overlap(v.Target, other.Target) {
+			return fmt.Errorf("the targets %.80s and %.80s overlap", other.Target, v.Target)
+		}
+	}
+	s.Volumes = append(s.Volumes, v)
+	slices.SortFunc(s.Volumes, func(a, b Volume) int { return strings.Compare(a.Target, b.Target) })
+	return nil
+}
+
+func checkVolumePath(what, p string) error {
+	switch {
+	case len(p) > dc.MaxPathBytes:
+		return fmt.Errorf("the %s is longer than %d bytes (MaxPathBytes)", what, dc.MaxPathBytes)
+	case strings.ContainsFunc(p, unicode.IsControl):
+		return fmt.Errorf("the %s holds a control character", what)
+	case slices.Contains(strings.Split(p, "/"), ".."):
+		return fmt.Errorf("the %s holds a .. component", what)
+	}
+	return nil
+}
+
+func checkTarget(target string) error {
+	if !path.IsAbs(target) {
+		return errors.New("the target must be an absolute path")
+	}
+	if path.Clean(target) == "/" {
+		return errors.New("the target cannot be the root directory; use image for that")
+	}
+	for _, reserved := range reservedTargets {
+		if Overlap(path.Clean(target), reserved) {
+			return fmt.Errorf("the target overlaps %s, which the sandbox provides", reserved)
+		}
+	}
+	return checkVolumePath("target", target)
+}
+
+func (v Volume) checkSource() error {
+	switch {
+	case v.Source != "" && v.Local != "":
+		return errors.New("a volume has source or local, not both")
+	case v.Source == "" && v.Local == "":
+		return errors.New("a volume needs source or local")
+	case v.Local != "" && v.Exclusive:
+		return errors.New("exclusive is for a source; a local volume belongs to one task anyway")
+	case v.Local != "" && (len(v.Local) > MaxNameLength || !nameForm.MatchString(v.Local)):
+		return fmt.Errorf("local: %.80q: use up to %d lowercase letters, digits, dots, dashes and underscores",
+			v.Local, MaxNameLength)
+	case v.Local != "":
+		return nil
+	case v.Exclusive && v.ReadOnly:
+		return errors.New("exclusive is for a volume that the task changes; leave out read-only or exclusive")
+	case !strings.HasPrefix(path.Clean(v.Source), DataPath):
+		return fmt.Errorf("the source %.80q is not below %s", v.Source, DataPath)
+	}
+	rest := v.Source
+	for _, name := range sourceVariables {
+		rest = strings.ReplaceAll(rest, "${"+name+"}", "-")
+	}
+	for _, after := range strings.Split(rest, "$")[1:] {
+		end := strings.IndexFunc(after+"/", func(r rune) bool { return !envForm.MatchString("_" + string(r)) })
+		if !slices.Contains(sourceVariables, after[:end]) {
+			return fmt.Errorf("the source has the unknown variable %s; known are $%s",
+				strconv.Quote("$"+after[:min(end, MaxNameLength)]), strings.Join(sourceVariables, " $"))
+		}
+	}
+	return checkVolumePath("source", v.Source)
+}
+
+func (p *parser) checkVolumes() error {
+	if len(p.spec.Volumes) > 0 && p.spec.Host {
+		return refuse(p.seen["volumes"], "volumes need a sandbox: leave out host")
+	}
+	for _, v := range p.spec.Volumes {
+		switch {
+		case v.Local != "":
+			p.object(p.seen["volumes"], "volumes: %.80s: local is not supported yet", v.Target)
+		default:
+			p.object(p.seen["volumes"], "volumes: %.80s: source is not supported yet", v.Target)
+		}
+	}
+	return nil
+}
+
+func volumesSchema() object {
+	fields := object{}
+	for _, f := range new(Volume).fields() {
+		fields[f.name] = f.schema()
+	}
+	return object{"type": []string{"object", "string"}, "additionalProperties": false, "properties": fields}
+}
