@@ -119,6 +119,7 @@ func (s *Served) SetAttempt(a *work.Attempt) {
 
 // SetLease says until when that task may change files, as a time since boot.
 func (s *Served) SetLease(deadline time.Duration) {
+	s.door.SetLease(deadline)
 	if s.task != nil {
 		s.task.SetLease(deadline)
 	}

@@ -277,6 +277,9 @@ func newVersion(j *Job, record *work.Version) *Version {
 	if record.Delegation.GetContained() && !slices.Contains(v.requires, sandbox) {
 		v.requires = append(v.requires, sandbox)
 	}
+	if s.ChangesUser(j.Owner, record.ByRoot) { // a worker may speak only for the owner of a job
+		v.requires = append(v.requires, jobspec.Constraint{Label: "role", Op: "!=", Value: "worker"})
+	}
 	v.Class = fmt.Sprintf("%v %d %t %v %q", s.Need, s.Priority, s.Preemptible, v.static, v.requires)
 	return v
 }

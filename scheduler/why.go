@@ -187,7 +187,7 @@ func ranges(tasks []uint32) string {
 // Rehearse tells in lines where the tasks of a new job would be placed now, whom they would preempt, and why the others would wait.
 func Rehearse(c *Cell, owner *work.Owner, spec *work.Version, nowMs int64) (lines []string) {
 	j := &Job{Job: &work.Job{Owner: owner, Version: 1, Effective: 1, Stable: 1}, user: c.user(owner.Uid)}
-	v := newVersion(j, &work.Version{Number: 1, Spec: spec.Spec, Near: spec.Near, Sbatch: spec.Sbatch})
+	v := newVersion(j, &work.Version{Number: 1, Spec: spec.Spec, Near: spec.Near, Sbatch: spec.Sbatch, ByRoot: spec.ByRoot})
 	j.Versions, j.Name, j.Count = map[uint32]*Version{1: v}, v.Name, uint32(v.Count)
 	if v.Kind != work.Job_CRON {
 		j.Kind = v.Kind

@@ -19,7 +19,10 @@ type Attempts struct {
 // BeginTask names the first attempt. handedOver says that the daemon which has served it before has stopped cleanly.
 func (a *Attempts) BeginTask(g *synth.Guest, handedOver bool) {
 	if g.Attempt != nil {
-		a.task.Store(a.of.begin(idOf(g.Attempt), g.Service, g.Adopted, handedOver))
+		t := a.of.begin(idOf(g.Attempt), g.Service, g.Adopted, handedOver)
+		t.deadline.Store(int64(g.Lease))
+		t.outlivesLease.Store(g.OutlivesLease)
+		a.task.Store(t)
 	}
 }
 
@@ -36,10 +39,12 @@ func (a *Attempts) SetAttempt(next *work.Attempt) {
 	_ = last.update(func() { last.gone = true })
 }
 
-// SetLease says until when that attempt may run, as a time since boot.
+// SetLease says until when that attempt may run, as a time since boot. After a negative one it never may again.
 func (a *Attempts) SetLease(deadline time.Duration) {
 	if t := a.task.Load(); t != nil {
-		t.deadline.Store(int64(deadline))
+		if t.deadline.Store(int64(deadline)); deadline < 0 {
+			t.retire()
+		}
 	}
 }
 

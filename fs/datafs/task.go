@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/fs/datafs/internal/marks"
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/leaseclock"
@@ -50,6 +51,8 @@ type task struct {
 	deadline atomic.Int64 // of its lease, by leaseclock.Now; 0: not known
 	over     atomic.Bool  // it has ended or is being ended, so its calls are refused
 	replaced atomic.Bool  // it may run elsewhere by now, so what it has buffered is refused too
+
+	outlivesLease atomic.Bool // its changes wait while it has no lease
 
 	mu                sync.Mutex
 	slot              marks.Slot
@@ -163,7 +166,9 @@ func (t *task) bufferLease() (left time.Duration, _ error) {
 		return 0, nil
 	}
 	if deadline := t.deadline.Load(); deadline != 0 && !t.replaced.Load() {
-		if left = time.Duration(deadline) - leaseclock.Now(); left <= 0 {
+		if left = time.Duration(deadline) - leaseclock.Now(); left <= 0 && t.outlivesLease.Load() {
+			return 0, synth.ErrNoLease
+		} else if left <= 0 {
 			t.end(lostLease)
 			t.retire()
 		}

@@ -39,7 +39,8 @@ type Door struct {
 	errors  errorLog
 	names   commandNames
 	blocked atomic.Int64
-	ending  atomic.Bool // see EndWaits
+	ending  atomic.Bool  // see EndWaits
+	lease   atomic.Int64 // see SetLease
 	spans   *span.Recorder
 	traces  span.ID // from which the ids of requests are derived
 }

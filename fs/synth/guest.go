@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -30,12 +31,16 @@ type Guest struct {
 	// whenever it ends. Optional.
 	Attempt          *work.Attempt
 	Adopted, Service bool
+	// OutlivesLease says that the task is not killed when its lease ends. Lease is its first deadline then.
+	OutlivesLease bool
+	Lease         time.Duration
 }
 
 // NewGuestDoor makes the door of a task's connection.
 func NewGuestDoor(node dc.NodeID, log *slog.Logger, g *Guest) *Door {
 	d := NewDoor(node, log)
 	d.guest = g
+	d.SetLease(g.Lease)
 	return d
 }
 

@@ -18,6 +18,8 @@ type Opener struct {
 	uid    uint32       // of the principal that opened
 	check  func(context.Context) error
 	last   atomic.Pointer[verdict]
+
+	changes dc.Right // dc.MayWrite if the handle needs the lease of its task
 }
 
 // A verdict is the result of an opener's check in one generation.
@@ -54,13 +56,16 @@ func (o *Opener) Context(
 	v := o.decide(cancel, h)
 	if v == nil {
 		ctx, stop = o.door.Context(cancel, h, timeout)
-		return ctx, stop, nil
+		return ctx, stop, o.door.checkLease(o.changes)
 	}
 	op := o.door.begin(cancel, h, timeout, o.speaker(v, h))
 	if timeout == 0 {
 		op.opener = o
 	}
-	return op, op.end, v.err
+	if v.err != nil {
+		return op, op.end, v.err
+	}
+	return op, op.end, o.door.checkLease(o.changes)
 }
 
 // Cleanup is [Opener.Context] for giving up what the handle holds, which must work after a logout too. If the opener

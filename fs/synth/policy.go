@@ -72,8 +72,16 @@ func (p place) open() bool {
 	return p.path == "" || p.path == ".dc" || strings.HasPrefix(p.path, ".dc/")
 }
 
-// allows asks the policy for the verbs that stand for want.
+// allows checks the lease of a task and the policy.
 func (d *Door) allows(ctx context.Context, op string, at place, want dc.Right, below bool) error {
+	if err := d.checkLease(want); err != nil && !at.open() {
+		return refusal(err, op, at.path)
+	}
+	return d.policyAllows(ctx, op, at, want, below)
+}
+
+// policyAllows asks the policy for the verbs that stand for want.
+func (d *Door) policyAllows(ctx context.Context, op string, at place, want dc.Right, below bool) error {
 	if d.auth.Auth == nil || at.open() {
 		return nil
 	}
@@ -158,9 +166,19 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	if _, ok := t.Node.(publicDir); ok {
 		at = place{}
 	}
+	changes := want & dc.MayWrite
+	if at.open() || asked == dc.MayRead {
+		changes = 0
+	}
+	if err := s.door.checkLease(changes); err != nil {
+		return nil, refusal(err, "open", at.path)
+	}
 	o, err := s.door.NewOpener(ctx, func(ctx context.Context) error {
-		return s.door.allows(ctx, "open", at, asked, false)
+		return s.door.policyAllows(ctx, "open", at, asked, false)
 	})
+	if err == nil {
+		o.changes = changes
+	}
 	if err == nil && t.Node != nil {
 		err = checkMode(ctx, "open", t, want)
 	}

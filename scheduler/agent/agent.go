@@ -134,6 +134,11 @@ func (a *Agent) Close(ctx context.Context, keep bool) {
 			return done
 		})
 	}
+	for _, t := range left {
+		if outlivesLease(t.process) { // this may be a stop for good
+			t.process.Order(shim.Order{KeepFor: dc.JobRestartLease})
+		}
+	}
 	if a.epoch == 0 || a.flush(ctx) != nil {
 		return
 	}

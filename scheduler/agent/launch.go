@@ -12,8 +12,14 @@ import (
 // launch gives a task its identity and its secrets, and starts it. The ctx of Runner.Start has the principal that is to
 // read the task's image.
 func (a *Agent) launch(ctx context.Context, as *work.Assignment, t *driver.Task) (_ Process, err error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	enforce := a.cfg.Enforce != nil && a.cfg.Enforce()
 	t.Contained = !t.Spec.Host && (enforce || a.cfg.Worker || as.Delegation.GetContained())
+	if a.cfg.Worker && t.Spec.ChangesUser(t.Owner, t.ByRoot) {
+		return nil, fmt.Errorf("user: on a worker a task runs as its owner, not as %s", t.Spec.User)
+	}
 	t.ByRoot = t.ByRoot && !a.cfg.Worker // a worker may speak only for the owner, not for an image's User
 
 	job := &work.Placed{Job: as.Job, Name: as.Name, Version: as.Version, Owner: as.Owner, Delegation: as.Delegation}

@@ -35,6 +35,7 @@ type task struct {
 	woken     chan struct{} // holds a token when there is a new order
 	cancelled chan struct{} // closed when it is to end
 	ended     atomic.Bool
+	lasting   atomic.Pointer[Process] // the process, if it outlives its lease
 
 	mu     sync.Mutex
 	order  order
@@ -144,6 +145,7 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	}
 	job, err := t.surround(o.as)
 	if err == nil {
+		a.awaitRetired(ctx, job)
 		if t.process, err = a.launch(ctx, o.as, job); err != nil {
 			a.hold(job, false)
 		}
@@ -191,6 +193,9 @@ func failure(err error) *work.Outcome {
 // watch passes orders on until the task has ended, and says how it has.
 func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	p := t.process
+	if outlivesLease(p) {
+		t.lasting.Store(&p)
+	}
 	var copier, checks sync.WaitGroup
 	copier.Go(func() { t.copyOutput(ctx) })
 	alive, stop := context.WithCancel(ctx)
@@ -273,6 +278,7 @@ func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) 
 type steering struct {
 	*task
 	adopted, begun, stopped, killed bool
+	retired                         bool
 	deadline                        time.Duration
 	frozen, known                   bool             // one that was taken over may be either
 	overdue                         <-chan time.Time // when the shim should have killed it
@@ -282,7 +288,7 @@ type steering struct {
 func (s *steering) steer() {
 	o, p := s.orders(), s.process
 	if o.disowned {
-		p.Abort() // as lost, which is what the leader takes it for
+		s.disown()
 		return
 	}
 	if o.al == nil || s.killed {
@@ -306,7 +312,7 @@ func (s *steering) steer() {
 		return // it begins with its first deadline, after the thaw
 	}
 	if o.deadline >= s.deadline+extendStep {
-		s.deadline, s.overdue = o.deadline, time.After(o.deadline-s.agent.cfg.Now()+dc.JobLeaseMargin/2)
+		s.deadline, s.overdue = o.deadline, s.leaseOverdue(o.deadline)
 		p.Order(shim.Order{Deadline: o.deadline})
 	}
 	for _, sig := range o.as.Signals {

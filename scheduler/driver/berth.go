@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/scheduler/driver/shim"
 )
@@ -223,7 +224,8 @@ func (p *Process) succeed(t *Task) bool {
 	v := p.driver.take(func(v *vacancy) bool {
 		last := v.last.Task()
 		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch &&
-			last.Contained == t.Contained && reflect.DeepEqual(last.Via, t.Via) // the tree keeps the first Via
+			proto.Equal(last.Owner, t.Owner) && last.Contained == t.Contained &&
+			reflect.DeepEqual(last.Via, t.Via) // the tree keeps the first Via
 	})
 	if v == nil {
 		return false
@@ -244,7 +246,7 @@ func (p *Process) succeed(t *Task) bool {
 func (p *Process) moveIn(t *Task, last *Process) error {
 	p.record, t.RootID = last.record, last.RootID
 	p.record.Task, p.Env, p.SpentMicros = t, nil, p.Group.cpu()
-	p.describe(nil, nil)
+	p.describe(nil)
 	if err := writeJSON(p.path(shim.BriefFile), &p.record); err != nil {
 		return err
 	}

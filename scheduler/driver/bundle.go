@@ -54,11 +54,11 @@ func (p *Process) bundle(ctx context.Context) error {
 	}
 	p.addNote(img.Note)
 	if number, ok := jobspec.ParseSignal(img.Config.StopSignal); ok {
-		p.StopSignal = number
-	} else if img.Config.StopSignal != "" {
+		p.StopSignal = cmp.Or(p.StopSignal, number)
+	} else if img.Config.StopSignal != "" && p.StopSignal == 0 {
 		p.addNote(fmt.Sprintf("the image's StopSignal %.40q is no signal, so it gets TERM", img.Config.StopSignal))
 	}
-	p.describe(img.Config.Env, slices.Concat(img.Config.Entrypoint, img.Config.Cmd))
+	p.describe(img)
 	if len(p.Command) == 0 {
 		return fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
 	}
@@ -74,12 +74,16 @@ func (p *Process) bundle(ctx context.Context) error {
 
 func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }
 
-// becomeUser makes the task that of the image's User, also in /dc. Only root may act as another user.
+// becomeUser makes the task that of its spec's user or else of the image's User, also in /dc. Only root may act as another user.
 func (p *Process) becomeUser(img *image.Image) error {
-	if img.Config.User == "" {
+	named := p.Task().Spec.User
+	if named == "" && img.Config.User == "" || named != "" && !p.Task().ByRoot {
 		return nil
 	}
 	u, err := img.User()
+	if named != "" {
+		u, err = lookUpUser(img, named)
+	}
 	switch {
 	case !p.Task().ByRoot && (err != nil || u.UID != p.UID || u.GID != p.GID):
 		p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: only a job that root submits may",

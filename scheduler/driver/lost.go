@@ -73,8 +73,14 @@ func (p *Process) withLoss(exit shim.Exit) shim.Exit {
 
 // noteLeaseLocked gives the tracker the deadline that the shim has after o.
 func (p *Process) noteLeaseLocked(o shim.Order) {
+	was := p.deadline
 	if p.deadline = max(p.deadline, o.Deadline); o.Curtail > 0 && (p.deadline == 0 || o.Curtail < p.deadline) {
 		p.deadline = o.Curtail
+	}
+	if was < 0 { // see Retire
+		p.deadline = was
+	} else if p.deadline != was {
+		p.saveLease(p.deadline)
 	}
 	if p.tracker != nil {
 		p.tracker.SetLease(p.deadline)

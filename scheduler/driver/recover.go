@@ -128,6 +128,7 @@ func (p *Process) adopt() (err error) {
 		}
 	}
 	p.Task().Adopted = true
+	p.loadLease()
 	if reason := p.lost(); reason != "" { // before any request that it has queued is served
 		return errors.New(reason)
 	}

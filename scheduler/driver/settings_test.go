@@ -105,3 +105,36 @@ func TestUserAndStopSignalOfAnImage(t *testing.T) {
 		r.ends(p, 9, shim.Ordered, "")
 	})
 }
+
+func TestASpecReplacesUserCmdAndStopSignalOfAnImage(t *testing.T) {
+	ways(t, "image", func(r *rig) {
+		r.configure(`{"User":"5","StopSignal":"USR1","Entrypoint":["/bin/bash","-c","echo $0 $*","e"],"Cmd":["cmd"]}`)
+		for keys, want := range map[string]string{
+			"":             "e cmd\n",
+			"args: []":     "e\n",
+			"args: [a, b]": "e a b\n",
+			"command: [/bin/bash, -c]\nargs: [echo mine]": "mine\n",
+		} {
+			r.prints(r.begin(r.task("image: /dc/data/root\n"+keys), patience), want)
+		}
+		for _, contained := range []bool{false, true} {
+			for user, want := range map[string]string{"app": "70 71\n", "app:9": "70 9\n", "33": "33 33\n"} {
+				task := r.script("user="+user, "echo $UID ${GROUPS[0]}; : > writable")
+				task.ByRoot, task.Contained = true, contained
+				p := r.begin(task, patience)
+				if r.prints(p, want); fmt.Sprintln(p.Task().Owner.Uid, p.Task().Owner.Gid) != want {
+					r.Errorf("in /dc, %s acts as %v", user, p.Task().Owner)
+				}
+			}
+		}
+		task := r.script("user=nobody", "")
+		task.ByRoot = true
+		if _, err := r.Start(r.Context(), task); err == nil || !strings.Contains(err.Error(), "user nobody") {
+			r.Errorf("a name that only the host has: %v", err)
+		}
+
+		p := r.up("stop-signal=USR2", "trap 'exit 9' USR2; echo up; while :; do sleep 0.05; done")
+		p.Order(shim.Order{Stop: true})
+		r.ends(p, 9, shim.Ordered, "")
+	})
+}

@@ -15,9 +15,11 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -50,6 +52,8 @@ type Task struct {
 	RootID uint32 `json:",omitempty"`
 	// Adopted is set by the driver. It says that an earlier daemon has started the task.
 	Adopted bool `json:"-"`
+	// Lease is set by the driver for an adopted task that outlives its lease. It is the last deadline.
+	Lease time.Duration `json:"-"`
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.
@@ -67,6 +71,10 @@ const basicPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 // Start prepares a task, which begins with the first deadline that it is ordered. It blocks while an image is unpacked, until ctx ends. An attempt is started once:
 // later calls fail.
 func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
+	t, err := t.asUser()
+	if err != nil {
+		return nil, err
+	}
 	if uid := uint32(os.Geteuid()); uid != 0 && uid != t.Owner.Uid {
 		return nil, fmt.Errorf("this node's daemon runs as uid %d and cannot run tasks of uid %d", uid, t.Owner.Uid)
 	}
@@ -83,7 +91,7 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	if p.succeed(t) {
 		return p, nil
 	}
-	err := p.prepare(ctx, t)
+	err = p.prepare(ctx, t)
 	if err == nil {
 		err = p.spawn()
 	}
@@ -101,8 +109,11 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
 		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets) == 0,
-		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0,
+		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 	}}
+	if s.KeepDisconnected {
+		p.KeepFor = dc.JobKeepAlone
+	}
 	if err := p.contain(ctx); err != nil {
 		return err
 	}
@@ -116,7 +127,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.Image != "" {
 		err = p.bundle(ctx)
 	} else {
-		p.describe(nil, nil)
+		p.describe(nil)
 	}
 	if err == nil {
 		p.record.Note, err = p.Group.create(s)
@@ -136,8 +147,8 @@ func JoinNotes(a, b string) string {
 }
 
 // describe sets environment and command. Variables of an image lie between the basic ones and the spec's.
-func (p *Process) describe(imageEnv, imageCommand []string) {
-	t := p.record.Task
+func (p *Process) describe(img *image.Image) {
+	t, config := p.record.Task, cmp.Or(img, &image.Image{}).Config
 	dir := p.path(shim.WorkDir)
 	env := map[string]string{"PATH": basicPath, "HOME": "/", "SHELL": "/bin/sh", "LANG": "C.UTF-8", "TMPDIR": "/tmp", "DC_ROOT": p.driver.cfg.MountPoint}
 	maps.Copy(env, p.Account)
@@ -151,7 +162,7 @@ func (p *Process) describe(imageEnv, imageCommand []string) {
 			maps.Copy(env, e.Env(t))
 		}
 	}
-	for _, e := range imageEnv {
+	for _, e := range config.Env {
 		name, value, _ := strings.Cut(e, "=")
 		env[name] = value
 	}
@@ -173,12 +184,18 @@ func (p *Process) describe(imageEnv, imageCommand []string) {
 		p.describeMapReduce(dir, root)
 		return
 	}
-	if p.Command = p.expand(t.Spec.Command); t.Spec.Script != "" {
-		p.Script, p.Command = []byte(t.Spec.Script), []string{dir + "/" + shim.ScriptFile}
+	var verbatim []string // the start of the command, if the spec has not written it
+	switch s := t.Spec; {
+	case s.Script != "":
+		p.Script, verbatim = []byte(s.Script), []string{dir + "/" + shim.ScriptFile}
+	case len(s.Command) > 0:
+	case s.Args != nil:
+		verbatim = config.Entrypoint
+	default:
+		verbatim = slices.Concat(config.Entrypoint, config.Cmd)
 	}
-	if len(p.Command) == 0 {
-		p.Command = imageCommand
-	}
+	expanded := p.expand(slices.Concat(verbatim, t.Spec.Command, t.Spec.Args))
+	p.Command = slices.Concat(verbatim, expanded[len(verbatim):])
 	p.redirect(root)
 }
 

@@ -114,8 +114,8 @@ func (p *parser) check() error {
 	}
 	p.checkOverridden("count", s.Count)
 	p.checkOverridden("parallel", s.Parallel)
-	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkOOM(),
-		p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
+	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkOOM(), p.checkArgs(),
+		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
 }
 
 // checkOverridden warns of a number that a later array has replaced.

@@ -82,7 +82,7 @@ func (p *parser) checkMapReduce() error {
 		return nil
 	}
 	p.setMapReduceDefaults()
-	for _, name := range []string{"command", "array", "stdin", "stdout", "stderr", "together", "max-failures"} {
+	for _, name := range []string{"command", "args", "array", "stdin", "stdout", "stderr", "together", "max-failures"} {
 		if where, said := p.seen[name]; said {
 			return refuse(where, "a job of type mapreduce cannot have %s", name)
 		}

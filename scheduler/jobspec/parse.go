@@ -131,6 +131,9 @@ func (p *parser) section(name string) (keys []string) {
 
 // setLine sets a key from a single text.
 func (p *parser) setLine(where at, k *key, line string) error {
+	if k.name == "args" {
+		return p.setArgsLine(where, k, line)
+	}
 	items := []string{line}
 	if k.form < listForm || k.form == commandForm {
 		p.once(where, k.name, line, isScript(p.text) && k.form != commandForm)

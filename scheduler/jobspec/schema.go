@@ -44,9 +44,11 @@ func (k *key) schema() object {
 		o["enum"] = kinds
 	case k.name == "oom":
 		o["enum"], o["default"] = []string{"report", "fail"}, items[0]
+	case k.name == "disconnected":
+		o["enum"], o["default"] = []string{"kill", "keep"}, items[0]
 	case k.form == volumesForm:
 		o["type"], o["additionalProperties"] = []string{"object", "array", "string"}, volumesSchema()
-	case k.name == "time" || k.name == "array":
+	case k.name == "time" || k.name == "array" || k.name == "user" || k.name == "stop-signal":
 		o["type"] = []string{"string", "integer"}
 	case k.form == numberForm || k.form == flagForm:
 		o["default"] = json.RawMessage(items[0])

@@ -1,7 +1,10 @@
 package jobspec
 
 import (
+	"cmp"
+	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -29,4 +32,22 @@ func ParseSignal(word string) (number int, ok bool) {
 		number = lastSignal - atoi(m[2])
 	}
 	return number, number > 0 && number <= lastSignal
+}
+
+func signal(p *int) value {
+	return scalar(textForm, p, func(v string) (int, error) {
+		switch number, ok := ParseSignal(v); {
+		case !ok:
+			return 0, fmt.Errorf("%.60q is not a signal, such as INT, SIGQUIT or 3", v)
+		case unix.Signal(number) == unix.SIGSTOP:
+			return 0, fmt.Errorf("%s would only suspend the task", v)
+		default:
+			return number, nil
+		}
+	}, func(number int) string {
+		if number == 0 {
+			return ""
+		}
+		return cmp.Or(strings.TrimPrefix(unix.SignalName(unix.Signal(number)), "SIG"), strconv.Itoa(number))
+	})
 }

@@ -38,6 +38,8 @@ type Spec struct {
 	Schedule    string
 
 	Command []string
+	Args    []string // nil without the key; an empty list removes the Cmd of an image
+	User    string
 	Script  string
 	Image   string
 	Host    bool
@@ -62,6 +64,9 @@ type Spec struct {
 	Time, Grace time.Duration
 	Retries     int
 	MaxFailures int
+
+	StopSignal       int  // 0: the image's, or TERM
+	KeepDisconnected bool // tasks outlive their node's lease
 
 	Constraints, Prefer             []Constraint
 	Spread                          string

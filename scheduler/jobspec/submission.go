@@ -36,7 +36,7 @@ type Submission struct {
 }
 
 // keys013 are the keys that release 0.12 cannot read.
-var keys013 = []string{"oom", "end-lines", "volumes"}
+var keys013 = []string{"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected"}
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.

@@ -181,7 +181,8 @@ func (s *Spec) YAML() (b []byte) {
 	open := ""
 	for i, k := range s.keys() {
 		items := k.get()
-		if slices.Equal(items, defaultKeys[i].get()) && !slices.Contains(always, k.name) {
+		said := slices.Contains(always, k.name) || k.name == "args" && s.Args != nil
+		if slices.Equal(items, defaultKeys[i].get()) && !said {
 			continue
 		}
 		section, name, nested := strings.Cut(k.name, ".")

@@ -169,7 +169,7 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 		return "", nil // it cannot run, and its file why says so
 	}
 	err = cmp.Or(t.admitRerun(ctx, p, c, j.Name, spec),
-		t.cfg.checkWithdrawn(submissionOf(j.Owner, version.Delegation, spec.Host)))
+		t.cfg.checkWithdrawn(submissionOf(j.Owner, version, spec)))
 	if err != nil {
 		return "", dc.Wrap(err, op, j.Name)
 	}

@@ -83,6 +83,9 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 	case p.Job != "" && v.JobID == t.Attempt.Job && v.Version == via(target).Version:
 		return nil // a task of the same spec
 	}
+	if t.Spec.User != "" && t.ByRoot && (p.Job != "" || v.Worker) {
+		return dc.Errorf(dc.Denied, "", "", "the task runs as the user %s, which its caller may not", t.Spec.User)
+	}
 	for _, name := range lineage(p) {
 		if rules.NamesJob(name) && !slices.Contains(lineage(target), name) {
 			return dc.Errorf(dc.Denied, "", "", "the policy's rules for job:%s do not hold in that task", name)

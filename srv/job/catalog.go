@@ -130,7 +130,7 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 		for i, p := range v.Ports[:min(len(v.Ports), len(task.Ports))] {
 			s.Endpoints = append(s.Endpoints, &work.Endpoint{
 				Address: net.JoinHostPort(n.Host, strconv.Itoa(int(task.Ports[i]))), Task: task.Index, Node: n.Name,
-				PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private,
+				PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private, Keep: v.KeepDisconnected,
 			})
 		}
 	}

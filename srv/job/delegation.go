@@ -80,7 +80,7 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 		return by, nil, err
 	}
 	owner := &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups}
-	if err := t.cfg.checkWithdrawn(submissionOf(owner, d, spec.Host)); err != nil {
+	if err := t.cfg.checkWithdrawn(submissionOf(owner, &work.Version{Delegation: d}, spec)); err != nil {
 		return by, nil, err
 	}
 	if d.Subject == p.UID && !d.Narrowed && !d.Contained && len(d.Parents) == 0 && d.Withdrawal == 0 {
@@ -126,6 +126,9 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 		}
 	}
 	if err := cmp.Or(c.checkPriority(by.Principal, spec), checkMounts(by.Principal, spec)); err != nil {
+		return err
+	}
+	if err := c.checkUser(by.Principal, spec); err != nil {
 		return err
 	}
 	// A name with a tag is judged by the files that it may stand for.

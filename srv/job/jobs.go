@@ -70,7 +70,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if shut == nil {
 		c.SharedName = accepted.SharedName && r.Name == ""
 		c.Version.Sbatch, c.Version.Warnings = accepted.Sbatch, accepted.Warnings
-		c.Version.ByRoot = spec.Image != "" && privileged(p) && s.cfg.mayLeaveSandbox(by.Principal) == nil
+		c.Version.ByRoot = s.cfg.byRoot(by.Principal, spec)
 		c.Version.Delegation = delegation
 	}
 	if err := t.admitName(ctx, p, c); err != nil {

@@ -262,7 +262,10 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 				return dc.Errorf(dc.NotLeader, "svc", q.Name, "the new leader does not know yet whether %s is alive", n.Name)
 			}
 			if at >= 0 && at < len(task.Ports) && t.healthyLocked(j, task, time.Now()) {
-				list.Endpoints = append(list.Endpoints, &work.Endpoint{Address: net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at])), Task: task.Index, Node: n.Name})
+				list.Endpoints = append(list.Endpoints, &work.Endpoint{
+					Address: net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at])), Task: task.Index, Node: n.Name,
+					Keep: j.Versions[task.Version].KeepDisconnected,
+				})
 			}
 		}
 		return nil

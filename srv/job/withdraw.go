@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"missingos/scheduler"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/policy"
@@ -19,10 +20,11 @@ import (
 
 // This file makes live jobs follow the rights of their users (docs/design/auth.md#jobs-and-withdrawn-rights).
 
-func submissionOf(owner *work.Owner, d *work.Delegation, host bool) policy.Submission {
-	d = d.OrOwner(owner)
+func submissionOf(owner *work.Owner, v *work.Version, spec *jobspec.Spec) policy.Submission {
+	d := v.Delegation.OrOwner(owner)
 	return policy.Submission{
-		Subject: d.Subject, Serial: d.Withdrawal, Contained: d.Contained, Host: host,
+		Subject: d.Subject, Serial: d.Withdrawal, Contained: d.Contained,
+		Host: spec.Host, OtherUser: v.ByRoot && spec.User != "",
 		UID: owner.GetUid(), GIDs: append([]uint32{owner.GetGid()}, owner.GetGroups()...),
 	}
 }
@@ -74,7 +76,7 @@ func judge(rules *policy.Rules, j *scheduler.Job) (held, void string) {
 	}
 	for _, number := range slices.Sorted(maps.Keys(j.Versions)) {
 		v := j.Versions[number]
-		s := submissionOf(j.Owner, v.Record.Delegation, v.Host)
+		s := submissionOf(j.Owner, v.Record, v.Spec)
 		if why := rules.Voids(s); why != "" {
 			void = why
 		}

@@ -56,7 +56,7 @@ func NewCache(cluster Cluster, all bool) *Cache {
 
 // Lookup returns a service, which has Gone set if it does not exist. It waits only if the name is not known yet.
 func (c *Cache) Lookup(ctx context.Context, name string) (*dcpb.SvcService, error) {
-	c.want(name, func(i *interest) { i.lookedUp = time.Now() })
+	c.noteLookup(name)
 	for {
 		s, changed := c.get(name)
 		if s != nil {
@@ -72,8 +72,7 @@ func (c *Cache) Lookup(ctx context.Context, name string) (*dcpb.SvcService, erro
 
 // Subscribe calls f with the service as soon as it is known, and after each change. It returns when ctx ends.
 func (c *Cache) Subscribe(ctx context.Context, name string, f func(*dcpb.SvcService)) {
-	c.want(name, func(i *interest) { i.subscribers++ })
-	defer c.want(name, func(i *interest) { i.subscribers-- })
+	defer c.Follow(name)()
 	for last := (*dcpb.SvcService)(nil); ; {
 		s, changed := c.get(name)
 		if s != nil && s != last && !(s.Gone && last.GetGone()) {

@@ -24,10 +24,19 @@ type User struct {
 // User looks Config.User up in the image's own /etc/passwd and /etc/group. It is a name or a uid, optionally followed
 // by a colon and a group or gid.
 func (img *Image) User() (*User, error) {
-	passwd, groups := img.read("/etc/passwd"), img.read("/etc/group")
-	found, err := user.GetExecUser(img.Config.User, nil, bytes.NewReader(passwd), bytes.NewReader(groups))
+	u, err := img.LookUp(img.Config.User)
 	if err != nil {
 		return nil, fmt.Errorf("its User %.80q: %w", img.Config.User, err)
+	}
+	return u, nil
+}
+
+// LookUp is [Image.User] for any user of that form.
+func (img *Image) LookUp(name string) (*User, error) {
+	passwd, groups := img.read("/etc/passwd"), img.read("/etc/group")
+	found, err := user.GetExecUser(name, nil, bytes.NewReader(passwd), bytes.NewReader(groups))
+	if err != nil {
+		return nil, err
 	}
 	u := &User{UID: uint32(found.Uid), GID: uint32(found.Gid), Home: found.Home}
 	for _, gid := range found.Sgids {

@@ -69,6 +69,9 @@ type Brief struct {
 	RootID         uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 
+	// KeepFor is not 0 if the task outlives its lease. It is how long the task goes on without any daemon.
+	KeepFor time.Duration `json:",omitempty"`
+
 	// CgroupView has the cgroups that a sandbox shows, by their names in CgroupPath: "." for the v2 hierarchy alone,
 	// or else lists of v1 controllers and "unified". With it the task has a cgroup namespace.
 	CgroupView map[string]string `json:",omitempty"`
@@ -79,6 +82,8 @@ type Order struct {
 	Deadline   time.Duration `json:",omitempty"` // of the lease, by Now
 	Curtail    time.Duration `json:",omitempty"` // the deadline is this at the latest
 	Stop, Kill bool          `json:",omitempty"`
+	Retire     bool          `json:",omitempty"` // stop it, as lost
+	KeepFor    time.Duration `json:",omitempty"` // replaces Brief.KeepFor until the next daemon connects
 	Fail       string        `json:",omitempty"` // stop it, as having failed for this
 	Signal     int           `json:",omitempty"`
 	Suspend    *bool         `json:",omitempty"` // whether the time limit stands still

@@ -57,6 +57,11 @@ type shim struct {
 	limit         timeLimit
 	grace, giveUp <-chan time.Time
 	exit          Exit
+
+	// See countDaemon.
+	connections int
+	keepFor     time.Duration
+	abandoned   <-chan time.Time
 }
 
 // Main is the whole life of a shim, and gives its exit status.
@@ -130,6 +135,8 @@ func (s *shim) run() Exit {
 			s.checkLease()
 		case <-s.limit.C:
 			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
+		case <-s.abandoned:
+			s.stop(Lost, "its node's daemon did not come back")
 		case <-s.grace:
 			s.kill(s.exit.Cause, "")
 		case o := <-s.orders:
@@ -141,6 +148,7 @@ func (s *shim) run() Exit {
 }
 
 func (s *shim) meet(c *Conn) {
+	s.countDaemon(c != nil)
 	switch {
 	case c != nil:
 		if s.daemon.Store(c); s.running.Load() {
@@ -154,7 +162,7 @@ func (s *shim) meet(c *Conn) {
 }
 
 func (s *shim) checkLease() {
-	if s.deadline != 0 && Now() >= s.deadline {
+	if s.deadline != 0 && Now() >= s.deadline && (s.KeepFor == 0 || s.pid == 0) {
 		s.kill(Lost, "its node's lease ended")
 	}
 }
@@ -190,6 +198,10 @@ func (s *shim) obey(o Order) {
 		s.kill(Ordered, "")
 	case o.Stop:
 		s.stop(Ordered, "")
+	case o.Retire:
+		s.stop(Lost, "its node's lease ended")
+	case o.KeepFor != 0:
+		s.keepFor = o.KeepFor
 	case o.Fail != "":
 		s.stop(Failed, o.Fail)
 	}

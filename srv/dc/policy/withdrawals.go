@@ -32,6 +32,7 @@ type Submission struct {
 	UID             uint32
 	GIDs            []uint32
 	Host, Contained bool
+	OtherUser       bool // its spec names another user, which takes the same right as Host
 }
 
 // WithWithdrawals returns the rules with the withdrawals of each uid, the oldest first. It keeps its argument.
@@ -64,6 +65,10 @@ func (r *Rules) Voids(s Submission) string {
 			return fmt.Sprintf("gid %d has been taken from user %d", w.GID, s.Subject)
 		case w.Right == RightRoot && s.UID == 0 && s.Subject != 0:
 			return fmt.Sprintf("user %d has left the group admin, and the job runs as root", s.Subject)
+		case w.Right == RightRoot && s.UID != s.Subject: // a task that ran as another user has submitted it
+			return fmt.Sprintf("user %d has left the group admin, and the job runs as uid %d", s.Subject, s.UID)
+		case w.Right == RightHost && s.OtherUser:
+			return fmt.Sprintf("user %d may no longer run jobs as other users", s.Subject)
 		case w.Right == RightHost && s.Host:
 			return fmt.Sprintf("user %d may no longer run jobs without a sandbox", s.Subject)
 		}

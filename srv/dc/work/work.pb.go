@@ -1490,7 +1490,7 @@ type Version struct {
 	Near   []*Version_Near        `protobuf:"bytes,4,rep,name=near,proto3" json:"near,omitempty"` // one for all tasks, or by task
 	// These are set behind the gate of 0.12.
 	Sbatch        bool        `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
-	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as the User of its image
+	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as another user
 	Warnings      []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Delegation    *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3263,6 +3263,7 @@ type Endpoint struct {
 	ServicePort   uint32                 `protobuf:"varint,4,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"` // the number that the task listens on inside its private network
 	Private       bool                   `protobuf:"varint,5,opt,name=private,proto3" json:"private,omitempty"`                            // the address speaks mutual TLS
 	PortName      string                 `protobuf:"bytes,6,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
+	Keep          bool                   `protobuf:"varint,7,opt,name=keep,proto3" json:"keep,omitempty"` // its task outlives its node's lease
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3337,6 +3338,13 @@ func (x *Endpoint) GetPortName() string {
 		return x.PortName
 	}
 	return ""
+}
+
+func (x *Endpoint) GetKeep() bool {
+	if x != nil {
+		return x.Keep
+	}
+	return false
 }
 
 // A Load is a node and what is placed on it.
@@ -4595,14 +4603,15 @@ const file_work_proto_rawDesc = "" +
 	"\astarted\x18\x04 \x01(\bR\astarted\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\x12\x12\n" +
 	"\x04kill\x18\x06 \x01(\bR\x04kill\x12\x1b\n" +
-	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xa6\x01\n" +
+	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xba\x01\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12!\n" +
 	"\fservice_port\x18\x04 \x01(\rR\vservicePort\x12\x18\n" +
 	"\aprivate\x18\x05 \x01(\bR\aprivate\x12\x1b\n" +
-	"\tport_name\x18\x06 \x01(\tR\bportName\"r\n" +
+	"\tport_name\x18\x06 \x01(\tR\bportName\x12\x12\n" +
+	"\x04keep\x18\a \x01(\bR\x04keep\"r\n" +
 	"\x04Load\x12$\n" +
 	"\x04node\x18\x01 \x01(\v2\x10.dc.work.v1.NodeR\x04node\x12\x1a\n" +
 	"\breserved\x18\x02 \x03(\x03R\breserved\x12\x12\n" +

@@ -92,6 +92,7 @@ func guestOf(t *driver.Task) *synth.Guest {
 	return &synth.Guest{
 		Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts, Via: t.Via,
 		RootID: t.RootID, Attempt: t.Attempt, Adopted: t.Adopted, Service: t.Spec.Kind.Endless(),
+		OutlivesLease: t.Spec.KeepDisconnected, Lease: t.Lease,
 	}
 }
 

@@ -6,11 +6,14 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync"
 
 	"missingos/fs/svcfs"
 	"missingos/fs/synth"
 	"missingos/scheduler/driver"
+	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/job"
 	"missingos/srv/metrics"
 	"missingos/srv/svc"
@@ -33,12 +36,14 @@ func (b *set) svcTree() tree.Tree {
 		}
 		resolver := svc.NewResolver(names, public, env.Cluster, env.Node, env.Log)
 		b.tasks.Extend(resolverExtension(resolver))
+		b.tasks.Extend(followKept(b.services))
+		services := keptServices{b.jobs, &svc.KeptEndpoints{Cache: b.services, Leader: b.jobs.Endpoints}}
 		registrar := svc.NewRegistrar(svc.RegistrarConfig{
 			Node: env.Node, Cluster: env.Client, Allowed: env.Format012, Authorize: env.Authorize, Log: env.Log,
 		})
 		discovery := &metrics.Discovery{Jobs: b.jobs}
 		return tree.Parts{
-			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(b.jobs, discovery.Targets, registrar)},
+			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(services, discovery.Targets, registrar)},
 			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": discovery},
 			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
 			Run: []tree.Loop{b.services.Run, registrar.Run},
@@ -56,6 +61,33 @@ func (b *set) svcTree() tree.Tree {
 			},
 		}, nil
 	}}
+}
+
+// keptServices lists services from the leader, and their endpoints from the node's copy if need be.
+type keptServices struct {
+	*client.Jobs
+	kept *svc.KeptEndpoints
+}
+
+func (s keptServices) Endpoints(ctx context.Context, name string) ([]*work.Endpoint, error) {
+	return s.kept.Endpoints(ctx, name)
+}
+
+// followKept keeps a copy of each service whose task would go on here without a quorum.
+func followKept(services *svc.Cache) driver.Extension {
+	var following sync.Map // by process: the function that stops it
+	return driver.Extension{
+		Began: func(p *driver.Process) {
+			if t := p.Task(); t.Spec.KeepDisconnected {
+				following.Store(p, services.Follow(t.Job))
+			}
+		},
+		Ended: func(p *driver.Process) {
+			if stop, ok := following.LoadAndDelete(p); ok {
+				stop.(func())()
+			}
+		},
+	}
 }
 
 func newRegistry(env *tree.Env) *svc.Service {

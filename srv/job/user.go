@@ -1,0 +1,59 @@
+package job
+
+import (
+	"os/user"
+	"slices"
+	"strconv"
+	"strings"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+)
+
+// This file decides which user the tasks of a spec may be (docs/design/jobs.md#the-user-of-a-task).
+
+// mayBeAnybody tells whether p may have tasks run as any user.
+func (c *Config) mayBeAnybody(p dc.Principal) bool {
+	return privileged(p) && c.mayLeaveSandbox(p) == nil
+}
+
+// byRoot tells whether the node is to look up the user of a spec or of its image, and to run the tasks as that.
+func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
+	if spec.User == "" {
+		return spec.Image != "" && c.mayBeAnybody(p)
+	}
+	return c.mayBeAnybody(p) && checkOwnUser(p, spec) != nil
+}
+
+func (c *Config) checkUser(p dc.Principal, spec *jobspec.Spec) error {
+	if spec.User == "" || c.mayBeAnybody(p) {
+		return nil
+	}
+	return checkOwnUser(p, spec)
+}
+
+// checkOwnUser refuses a user other than p, and a group that p does not have.
+func checkOwnUser(p dc.Principal, spec *jobspec.Spec) error {
+	const others = "only root, outside of tasks, on a full member and with admin on /dc/jobs, may name others"
+	name, _, hasGroup := strings.Cut(spec.User, ":")
+	if !namesCaller(p, name, spec.Image != "") {
+		return dc.Errorf(dc.Denied, "", "", "user: %s is not your uid, %d; %s", name, p.UID, others)
+	}
+	if gid, ok := spec.UserGID(); hasGroup && (!ok || gid != p.GID && !slices.Contains(p.Groups, gid)) {
+		return dc.Errorf(dc.Denied, "", "", "user: the group in %s is not the number of one of your groups; %s",
+			spec.User, others)
+	}
+	return nil
+}
+
+// namesCaller tells whether a name or uid is p's. What other names than root mean in an image is not known here.
+func namesCaller(p dc.Principal, name string, inImage bool) bool {
+	if uid, err := strconv.ParseUint(name, 10, 32); err == nil {
+		return uint32(uid) == p.UID
+	}
+	if p.UID == 0 || inImage {
+		return p.UID == 0 && name == "root"
+	}
+	account, err := user.Lookup(name)
+	return name == via(p).User || err == nil && account.Uid == strconv.FormatUint(uint64(p.UID), 10)
+}

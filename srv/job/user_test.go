@@ -1,0 +1,68 @@
+package job_test
+
+import (
+	"testing"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/job"
+)
+
+func TestAUserIsNoMoreThanItsSubmitterMayBe(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.policy(true, "")
+		ada := login(54321)
+		ada.GID, ada.Groups, ada.Via.User = 10, []uint32{11}, "ada"
+		roots := c.run(admin, "roots")
+		for _, row := range []struct {
+			who        dc.Principal
+			user, says string
+		}{
+			{ada, "54321", ""},
+			{ada, "ada", ""},
+			{ada, "54321:11", ""},
+			{ada, "54321:0", "your groups"},
+			{ada, "54321:wheel", "your groups"},
+			{ada, "0", "not your uid"},
+			{ada, "root", "not your uid"},
+			{ada, "ada image=/dc/data/i", "not your uid"},
+			{login(7), "70", "not your uid"}, // an administrator who is not root
+			{onWorker(admin), "70", "not your uid"},
+			{roots, "70", "not your uid"},
+			{roots, "root", ""},
+			{admin, "70:71", ""},
+		} {
+			_, err := c.jobs.Plan(c.as(row.who), []byte("#!/bin/sh\n#dc user="+row.user))
+			want(c.t, row.user, err, row.says)
+		}
+
+		c.run(admin, "db type=service user=70")
+		want(c.t, "an update by a task", c.try(roots, "db type=service user=70"), "not your uid")
+		want(c.t, "scaling by a task", c.control(roots, "db", work.Control_SCALE, 2), "not your uid")
+		s := &job.Attempts{Kept: kept{c.nodes[0]}, Auth: &c.auth}
+		_, err := s.AdmitDebugger(headerOf(roots), c.process("db/0").task.Attempt)
+		want(c.t, "a debugger of a task", err, "runs as the user 70")
+		e := &work.Exec{Attempt: c.process("db/0").task.Attempt}
+		want(c.t, "exec", s.Exec(&dcpb.AttemptsExecRequest{Header: headerOf(admin), Exec: e}, execStream{}), "")
+	})
+}
+
+func TestJobsOfAnotherUserEndWithTheRightsOfTheirSubmitter(t *testing.T) {
+	for right, ended := range map[policy.Right][]string{policy.RightHost: {"db"}, policy.RightRoot: {"db", "child"}} {
+		simulate(t, 1, func(c *cluster) {
+			c.policy(true, "")
+			task := c.run(admin, "db user=70")
+			task.UID = 70
+			c.run(task, "child")
+			lost := map[uint32][]policy.Withdrawal{admin.Via.Subject: {{Serial: 5, Right: right}}}
+			c.auth.set(func() { c.auth.rules = c.auth.rules.WithWithdrawals(lost) })
+			c.run(login(2000), "later")
+			for _, name := range ended {
+				c.within(time.Minute, name+" ends", func() bool { return c.job(name).Ended() })
+			}
+		})
+	}
+}
