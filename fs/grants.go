@@ -91,6 +91,11 @@ func (g *grants) refuse(nodes ...uint64) fuse.Status {
 
 func newGrants(d *dispatch, g *synth.Guest, writable map[uint64]uint64) *grants {
 	readOnly := slices.Contains(slices.Collect(maps.Values(g.Grants)), false)
+	for _, v := range g.Volumes { // the leader has found it in a grant for writing
+		if !v.ReadOnly {
+			writable[v.Ino]++
+		}
+	}
 	return &grants{dispatch: d, guest: g, readOnly: readOnly, writable: writable, readDirs: map[uint64]uint64{}}
 }
 

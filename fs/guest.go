@@ -73,6 +73,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		}
 		tree = granted
 	}
+	if task != nil && !g.Adopted && len(g.Volumes) > 0 {
+		tree = newVolumeRoots(tree, d.data, g.Volumes)
+	}
 	if task != nil && g.Adopted {
 		tree = &deadHandles{RawFileSystem: tree, dispatch: d, below: m.firstHandle, used: task.LoseDescriptor}
 	}

@@ -111,7 +111,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 	commands := make([]synth.Command, len(all))
 	for i, a := range all {
 		commands[i] = synth.Command{Name: a.name, Usage: a.usage, Do: func(ctx context.Context, args []string) error {
-			return a.do(f, dc.WithPrincipal(ctx, who), dir, args)
+			return a.do(f, synth.WithGuestFence(dc.WithPrincipal(ctx, who)), dir, args)
 		}}
 	}
 	return synth.Ctl(key, synth.CtlSpec{

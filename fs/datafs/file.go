@@ -41,6 +41,9 @@ type handle struct {
 
 // condition is what the handle's writes are conditioned on.
 func (h *handle) condition() dc.Fence {
+	if h.view != nil && !h.view.fence.IsZero() {
+		return h.view.fence
+	}
 	if f := h.fence.Load(); f != nil {
 		return *f
 	}
@@ -58,8 +61,12 @@ func (h *handle) told(ctx context.Context, err error) error {
 // setFence conditions the writes of the caller's descriptors of a file; see synth.OpenedBy.
 func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 	fence, err := synth.ParseFence(value)
-	if err != nil {
+	if err != nil || fence == f.fence && !fence.IsZero() {
 		return err
+	}
+	if !f.fence.IsZero() {
+		return dc.Errorf(dc.Unsupported, "setxattr", synth.FenceXattr,
+			"the task has an exclusive volume, so all its changes in /dc/data are under its own token %s", f.fence)
 	}
 	f.mu.Lock()
 	var of []*handle

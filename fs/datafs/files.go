@@ -35,8 +35,26 @@ func (f Files) Stat(ctx context.Context, name string) (file.Attr, error) {
 	return f.walk(ctx, name, true)
 }
 
-// walk resolves a path name by name, as the kernel would if this filesystem were at /dc/data.
-func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr, err error) {
+// walk finds the inode that a path leads to.
+func (f Files) walk(ctx context.Context, name string, follow bool) (file.Attr, error) {
+	found, err := f.resolve(ctx, name, follow)
+	switch {
+	case err != nil:
+		return file.Attr{}, err
+	case len(found.attrs) == 0:
+		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
+	}
+	return found.attrs[len(found.attrs)-1], nil
+}
+
+// A realPath leads from the root to an inode without symbolic links.
+type realPath struct {
+	names []string
+	attrs []file.Attr // of each name
+}
+
+// resolve follows a path name by name, as the kernel would if this filesystem were at /dc/data.
+func (f Files) resolve(ctx context.Context, name string, follow bool) (none realPath, _ error) {
 	mount := pathname.Names(usualPath)
 	at, rest := slices.Clone(mount), pathname.Names(name) // the names from / on, and those that are left
 	var below []file.Attr                                 // of the names in at after mount
@@ -48,18 +66,19 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 		}
 		switch {
 		case next == ".." && !dir.IsDir():
-			return a, dc.Errorf(dc.NotDir, "lookup", name, "")
+			return none, dc.Errorf(dc.NotDir, "lookup", name, "")
 		case next == "..":
 			at, below = at[:max(len(at)-1, 0)], below[:max(len(below)-1, 0)]
 			continue
 		case len(at) < len(mount) && next != mount[len(at)]:
-			return a, outside
+			return none, outside
 		case len(at) < len(mount):
 			at = append(at, next)
 			continue
 		}
-		if a, err = f.lookup(ctx, dir.Ino, at, next); err != nil {
-			return a, err
+		a, err := f.lookup(ctx, dir.Ino, at, next)
+		if err != nil {
+			return none, err
 		}
 		if a.Mode&file.TypeMask != file.Symlink || len(rest) == 0 && !follow {
 			at, below = append(at, next), append(below, a)
@@ -67,22 +86,19 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 		}
 		target, err := f.fs.cfg.Service.Readlink(ctx, a.Ino)
 		if err != nil {
-			return a, err
+			return none, err
 		}
 		if links++; links > maxLinks {
-			return a, outside
+			return none, outside
 		}
 		if rest = append(pathname.Names(string(target)), rest...); path.IsAbs(string(target)) {
 			at, below = nil, nil
 		}
 	}
-	switch {
-	case len(at) < len(mount):
-		return a, outside
-	case len(below) == 0:
-		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
+	if len(at) < len(mount) {
+		return none, outside
 	}
-	return below[len(below)-1], nil
+	return realPath{at[len(mount):], below}, nil
 }
 
 // lookup finds a name in dir, whose path has the names at.

@@ -61,6 +61,9 @@ type FS struct {
 
 	snapshots *snapshotFS
 
+	fence       dc.Fence   // see synth.Guest
+	volumeFiles []file.Ino // see BeginTask
+
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
 
@@ -265,6 +268,9 @@ func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	}
 	if author := f.authorOf(h.Pid); author != nil {
 		ctx = file.WithAuthor(ctx, author)
+	}
+	if !f.fence.IsZero() {
+		ctx = dc.WithFence(ctx, f.fence)
 	}
 	return f.withGroups(ctx)
 }

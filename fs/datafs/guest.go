@@ -82,13 +82,16 @@ func (f *FS) leave() map[uint64]uint32 {
 		h.fragile = false // the next daemon must learn of it
 		if h.writable && h.told(ctx, h.inode.handOver(ctx)) != nil {
 			safe = false
-		} else if h.writable && h.condition().IsZero() {
+		} else if h.writable && h.condition() == f.fence {
 			_ = h.inode.sync(ctx) // if that fails, the next fsync goes through the whole file
 			left[fh] = h.flags
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	}
 	f.task.Load().park(safe)
+	for _, ino := range f.volumeFiles {
+		f.cfg.Service.Closed(ino)
+	}
 	for fh := range f.dirs {
 		f.ReleaseDir(&fuse.ReleaseIn{Fh: fh})
 	}

@@ -26,6 +26,8 @@ func (r *room) control() synth.Dir {
 		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", ctl)}},
 		synth.Named{Name: "ps", Node: table(k+"/ps", psColumns, r.ps)},
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
+		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
+		synth.Named{Name: "volumes.ctl", Node: r.volumesCtl(k + "/volumes.ctl")},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)
 }

@@ -34,6 +34,24 @@ type Guest struct {
 	// OutlivesLease says that the task is not killed when its lease ends. Lease is its first deadline then.
 	OutlivesLease bool
 	Lease         time.Duration
+	// Volumes are those of /dc/data. With an exclusive one, Fence is the condition of all its changes in /dc/data.
+	Volumes []Volume
+	Fence   dc.Fence
+}
+
+// A Volume is an inode of /dc/data that a task has mounted. Its shim looks it up by Name in the root.
+type Volume struct {
+	Name          string
+	Ino           uint64
+	Dir, ReadOnly bool
+}
+
+// WithGuestFence puts the changes of ctx under the Fence of the calling task, if it has one.
+func WithGuestFence(ctx context.Context) context.Context {
+	if v, ok := ctx.Value(visitKey{}).(visit); ok && v.door.guest != nil && !v.door.guest.Fence.IsZero() {
+		return dc.WithFence(ctx, v.door.guest.Fence)
+	}
+	return ctx
 }
 
 // NewGuestDoor makes the door of a task's connection.

@@ -69,7 +69,16 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err := os.Mkdir(p.path(shim.BundleDir), 0o755); err != nil {
 		return err
 	}
-	return writeJSON(p.path(shim.BundleDir+"/config.json"), p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath))))
+	if err := p.openVolumes(ctx); err != nil {
+		return err
+	}
+	config := p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath)))
+	volumes, err := p.volumeMounts(img.Root)
+	if err != nil {
+		return err
+	}
+	config.Mounts = append(config.Mounts, volumes...)
+	return writeJSON(p.path(shim.BundleDir+"/config.json"), config)
 }
 
 func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }

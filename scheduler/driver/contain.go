@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -33,6 +34,8 @@ func (d *Driver) checkSandbox(t *Task) error {
 		return errors.New("a private network needs a sandbox, and the task has none on this node")
 	case none && len(s.Secrets) > 0:
 		return errors.New("secrets need a sandbox, and the task has none on this node")
+	case none && len(s.Volumes) > 0:
+		return errors.New("volumes need a sandbox, and the task has none on this node")
 	case t.contained() && t.hasID(dc.ContainedRoot):
 		return fmt.Errorf("the id %d is reserved for the root of contained tasks", dc.ContainedRoot)
 	}
@@ -40,6 +43,9 @@ func (d *Driver) checkSandbox(t *Task) error {
 		if _, ok := t.Secrets[name]; !ok || !filepath.IsLocal(name) {
 			return fmt.Errorf("this node was not given the secret %q", name)
 		}
+	}
+	if len(s.Volumes) > 0 {
+		return d.probeShim(shim.VolumesArgument, "mount volumes", &d.shimMountsVolumes)
 	}
 	if t.contained() || len(s.Secrets) > 0 {
 		return d.checkShim()
@@ -49,15 +55,19 @@ func (d *Driver) checkSandbox(t *Task) error {
 
 // checkShim refuses a dc-shim that is older than the daemon. It would ignore what it does not know in a brief.
 func (d *Driver) checkShim() error {
-	if d.shimChecked.Load() {
+	return d.probeShim(shim.ProbeArgument, "contain tasks", &d.shimChecked)
+}
+
+func (d *Driver) probeShim(argument, ability string, passed *atomic.Bool) error {
+	if passed.Load() {
 		return nil
 	}
-	cmd := exec.Command(d.cfg.Shim[0], slices.Concat(d.cfg.Shim[1:], []string{shim.ProbeArgument})...)
+	cmd := exec.Command(d.cfg.Shim[0], slices.Concat(d.cfg.Shim[1:], []string{argument})...)
 	cmd.Args[0] = "dc-shim"
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%s cannot contain tasks (%v); install the one that came with dcd", d.cfg.Shim[0], err)
+		return fmt.Errorf("%s cannot %s (%v); install the one that came with dcd", d.cfg.Shim[0], ability, err)
 	}
-	d.shimChecked.Store(true)
+	passed.Store(true)
 	return nil
 }
 

@@ -46,6 +46,8 @@ type Config struct {
 	Host func(*Task) Tracker
 	// Data is /dc/data as an owner sees it, for images.
 	Data func(ctx context.Context, owner *work.Owner) fs.FS
+	// Volumes finds the volumes of a task that are in /dc/data, and blocks until it may use them. Optional.
+	Volumes func(context.Context, *Task) ([]*work.Volume, error)
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
 	Cgroup string
 	// NoSandbox runs tasks as an ordinary user's daemon does.
@@ -78,6 +80,8 @@ type Driver struct {
 	debuggers   atomic.Int32
 	shimChecked atomic.Bool
 	lastDisk    diskCache
+
+	shimMountsVolumes atomic.Bool
 
 	mu     sync.Mutex
 	live   map[string]*Process

@@ -50,6 +50,8 @@ type Task struct {
 	Format013 bool `json:",omitempty"`
 	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
 	RootID uint32 `json:",omitempty"`
+	// Volumes are set by the driver.
+	Volumes []Volume `json:",omitempty"`
 	// Adopted is set by the driver. It says that an earlier daemon has started the task.
 	Adopted bool `json:"-"`
 	// Lease is set by the driver for an adopted task that outlives its lease. It is the last deadline.
@@ -108,7 +110,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
-		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets) == 0,
+		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets)+len(s.Volumes) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 	}}
 	if s.KeepDisconnected {
@@ -128,6 +130,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		err = p.bundle(ctx)
 	} else {
 		p.describe(nil)
+		err = p.openVolumes(ctx)
 	}
 	if err == nil {
 		p.record.Note, err = p.Group.create(s)

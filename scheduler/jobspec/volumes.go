@@ -32,7 +32,7 @@ type Volume struct {
 var sourceVariables = []string{"DC_INDEX", "DC_JOB", "DC_NODE"}
 
 // reservedTargets are mounted by the sandbox. No volume may be at, in or above one of them.
-var reservedTargets = []string{"/dc", "/dev", "/proc", "/sys", "/run/secrets"}
+var reservedTargets = []string{"/dc", "/dev", "/proc", "/sys", "/run/secrets", "/run/dc"}
 
 // SourceFor returns the source of the task that has these DC_ variables.
 func (v Volume) SourceFor(env map[string]string) string {
@@ -241,11 +241,21 @@ func (p *parser) checkVolumes() error {
 		switch {
 		case v.Local != "":
 			p.object(p.seen["volumes"], "volumes: %.80s: local is not supported yet", v.Target)
-		default:
-			p.object(p.seen["volumes"], "volumes: %.80s: source is not supported yet", v.Target)
+		case !p.spec.mountsAllow(v):
+			return refuse(p.seen["volumes"], "volumes: %.80s: the source is outside the job's mounts, or read-only "+
+				"in them; add it to mounts", v.Target)
 		}
 	}
 	return nil
+}
+
+func (s *Spec) mountsAllow(v Volume) bool {
+	for mount, writable := range s.Mounts {
+		if strings.HasPrefix(v.Source+"/", "/dc/"+mount+"/") {
+			return writable || v.ReadOnly
+		}
+	}
+	return len(s.Mounts) == 0
 }
 
 func volumesSchema() object {

@@ -1,11 +1,14 @@
 package jobspec
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"missingos/srv/dc"
 )
 
 const volumesYAML = `command: [a]
@@ -72,6 +75,8 @@ func TestBadVolumesAreRefusedWithTheReason(t *testing.T) {
 		"{/v: {source: /dc/data/v, exclusive: maybe}}":                 "neither true nor false",
 		"{/v: {source: /dc/data/v, exclusive: null}}":                  "single value",
 		"{/v: {source: /dc/data/v, source: /dc/data/w}}":               "twice",
+		"{/v: /dc/data/v}\nmounts: {/dc/data/v: ro}":                   "read-only in them",
+		"{/v: /dc/data/vw}\nmounts: {/dc/data/v: rw}":                  "outside the job's mounts",
 		"{/v: null}":                         "want a mapping",
 		"[/v=/dc/data/v:rw]":                 "neither read-only nor exclusive",
 		"{/v: /dc/data/v}\nhost: true":       "need a sandbox",
@@ -81,5 +86,13 @@ func TestBadVolumesAreRefusedWithTheReason(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), ": volumes") {
 			t.Errorf("%s: got %v, want %q", volumes, err, says)
 		}
+	}
+}
+
+func TestVolumesWaitForTheUpgrade(t *testing.T) {
+	sub := read(t, "command: [a]\nvolumes: {/v: /dc/data/v}")
+	err := sub.CheckFormat013(func() error { return dc.Unsupported })
+	if !errors.Is(err, dc.Unsupported) || !strings.Contains(err.Error(), "line 2: volumes") {
+		t.Errorf("got %v", err)
 	}
 }

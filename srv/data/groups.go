@@ -80,7 +80,8 @@ func (s *Service) Command(ctx context.Context, q *dcpb.DataCommandRequest) (*dcp
 	switch {
 	case c.GetPrune() != nil, c.GetUnlink() != nil, c.GetLend() != nil && c.GetLend().Slot == nil: // the answer waits for leases
 		res, err = s.across(ctx, r, nil, c, id)
-	case c.GetLend() != nil, c.GetSettle() != nil, c.GetRecall() != nil, c.GetArrive() != nil, c.GetTrashUse() != nil:
+	case c.GetLend() != nil, c.GetSettle() != nil, c.GetRecall() != nil, c.GetArrive() != nil, c.GetTrashUse() != nil,
+		c.GetRaiseFences() != nil:
 		s.awaitHold(r)
 		res, err = propose(ctx, r, id, c)
 	default:

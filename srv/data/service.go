@@ -292,7 +292,8 @@ func frees(c *command.DataCommand) bool {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
 		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
-		*command.DataCommand_Planner, *command.DataCommand_Expire, *command.DataCommand_TrashUse:
+		*command.DataCommand_Planner, *command.DataCommand_Expire, *command.DataCommand_TrashUse,
+		*command.DataCommand_RaiseFences:
 		return true
 	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true

@@ -1181,11 +1181,183 @@ func (x *JobsPlaced) GetPlaced() []*work.Placed {
 	return nil
 }
 
+type JobsOpenVolumesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	Task          uint32                 `protobuf:"varint,3,opt,name=task,proto3" json:"task,omitempty"`
+	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
+	User          *work.Owner            `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"` // who the task runs as
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsOpenVolumesRequest) Reset() {
+	*x = JobsOpenVolumesRequest{}
+	mi := &file_job_service_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsOpenVolumesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsOpenVolumesRequest) ProtoMessage() {}
+
+func (x *JobsOpenVolumesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsOpenVolumesRequest.ProtoReflect.Descriptor instead.
+func (*JobsOpenVolumesRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *JobsOpenVolumesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsOpenVolumesRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *JobsOpenVolumesRequest) GetTask() uint32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *JobsOpenVolumesRequest) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *JobsOpenVolumesRequest) GetUser() *work.Owner {
+	if x != nil {
+		return x.User
+	}
+	return nil
+}
+
+type JobsVolumes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volumes       []*work.Volume         `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsVolumes) Reset() {
+	*x = JobsVolumes{}
+	mi := &file_job_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsVolumes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsVolumes) ProtoMessage() {}
+
+func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsVolumes.ProtoReflect.Descriptor instead.
+func (*JobsVolumes) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *JobsVolumes) GetVolumes() []*work.Volume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+type JobsRemoveVolumeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Path          []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsRemoveVolumeRequest) Reset() {
+	*x = JobsRemoveVolumeRequest{}
+	mi := &file_job_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsRemoveVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsRemoveVolumeRequest) ProtoMessage() {}
+
+func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsRemoveVolumeRequest.ProtoReflect.Descriptor instead.
+func (*JobsRemoveVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *JobsRemoveVolumeRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsRemoveVolumeRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
 var File_job_service_proto protoreflect.FileDescriptor
 
 const file_job_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\n" +
+	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\fvolume.proto\x1a\n" +
 	"work.proto\";\n" +
 	"\x12LeasesBeginRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"*\n" +
@@ -1260,7 +1432,18 @@ const file_job_service_proto_rawDesc = "" +
 	"\x05nodes\x18\x02 \x03(\x04R\x05nodes\"8\n" +
 	"\n" +
 	"JobsPlaced\x12*\n" +
-	"\x06placed\x18\x01 \x03(\v2\x12.dc.work.v1.PlacedR\x06placed2\xc2\a\n" +
+	"\x06placed\x18\x01 \x03(\v2\x12.dc.work.v1.PlacedR\x06placed\"\xa2\x01\n" +
+	"\x16JobsOpenVolumesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04task\x18\x03 \x01(\rR\x04task\x12\x14\n" +
+	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12%\n" +
+	"\x04user\x18\x05 \x01(\v2\x11.dc.work.v1.OwnerR\x04user\";\n" +
+	"\vJobsVolumes\x12,\n" +
+	"\avolumes\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\avolumes\"T\n" +
+	"\x17JobsRemoveVolumeRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path2\xf6\b\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -1280,7 +1463,10 @@ const file_job_service_proto_rawDesc = "" +
 	"\bRegister\x12\x1a.dc.v1.JobsRegisterRequest\x1a\x18.dc.v1.JobsRegisterReply\x122\n" +
 	"\x04Sync\x12\x16.dc.v1.JobsSyncRequest\x1a\x12.dc.work.v1.Orders\x123\n" +
 	"\x06Report\x12\x18.dc.v1.JobsReportRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
-	"\x06Placed\x12\x18.dc.v1.JobsPlacedRequest\x1a\x11.dc.v1.JobsPlaced2\x7f\n" +
+	"\x06Placed\x12\x18.dc.v1.JobsPlacedRequest\x1a\x11.dc.v1.JobsPlaced\x12@\n" +
+	"\vOpenVolumes\x12\x1d.dc.v1.JobsOpenVolumesRequest\x1a\x12.dc.v1.JobsVolumes\x12/\n" +
+	"\aVolumes\x12\x10.dc.v1.JobsQuery\x1a\x12.dc.v1.JobsVolumes\x12?\n" +
+	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -1300,134 +1486,149 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_job_service_proto_goTypes = []any{
-	(*LeasesBeginRequest)(nil),   // 0: dc.v1.LeasesBeginRequest
-	(*LeasesBeginReply)(nil),     // 1: dc.v1.LeasesBeginReply
-	(*LeasesRenewRequest)(nil),   // 2: dc.v1.LeasesRenewRequest
-	(*LeasesRenewReply)(nil),     // 3: dc.v1.LeasesRenewReply
-	(*JobsText)(nil),             // 4: dc.v1.JobsText
-	(*JobsSubmitRequest)(nil),    // 5: dc.v1.JobsSubmitRequest
-	(*JobsControlRequest)(nil),   // 6: dc.v1.JobsControlRequest
-	(*JobsConfigureRequest)(nil), // 7: dc.v1.JobsConfigureRequest
-	(*JobsQuery)(nil),            // 8: dc.v1.JobsQuery
-	(*JobsList)(nil),             // 9: dc.v1.JobsList
-	(*JobsVersions)(nil),         // 10: dc.v1.JobsVersions
-	(*JobsTasks)(nil),            // 11: dc.v1.JobsTasks
-	(*JobsEvents)(nil),           // 12: dc.v1.JobsEvents
-	(*JobsEndpoints)(nil),        // 13: dc.v1.JobsEndpoints
-	(*JobsLoads)(nil),            // 14: dc.v1.JobsLoads
-	(*JobsRegisterRequest)(nil),  // 15: dc.v1.JobsRegisterRequest
-	(*JobsRegisterReply)(nil),    // 16: dc.v1.JobsRegisterReply
-	(*JobsSyncRequest)(nil),      // 17: dc.v1.JobsSyncRequest
-	(*JobsReportRequest)(nil),    // 18: dc.v1.JobsReportRequest
-	(*AttemptsLookRequest)(nil),  // 19: dc.v1.AttemptsLookRequest
-	(*AttemptsExecRequest)(nil),  // 20: dc.v1.AttemptsExecRequest
-	(*JobsPlacedRequest)(nil),    // 21: dc.v1.JobsPlacedRequest
-	(*JobsPlaced)(nil),           // 22: dc.v1.JobsPlaced
-	nil,                          // 23: dc.v1.JobsTasks.NodesEntry
-	nil,                          // 24: dc.v1.JobsEvents.NodesEntry
-	(*Header)(nil),               // 25: dc.v1.Header
-	(*work.Attempt)(nil),         // 26: dc.work.v1.Attempt
-	(*work.Control)(nil),         // 27: dc.work.v1.Control
-	(*work.Settings)(nil),        // 28: dc.work.v1.Settings
-	(*work.Job)(nil),             // 29: dc.work.v1.Job
-	(*work.Version)(nil),         // 30: dc.work.v1.Version
-	(*work.Task)(nil),            // 31: dc.work.v1.Task
-	(*work.Events)(nil),          // 32: dc.work.v1.Events
-	(*work.Endpoint)(nil),        // 33: dc.work.v1.Endpoint
-	(*work.Load)(nil),            // 34: dc.work.v1.Load
-	(*work.Node)(nil),            // 35: dc.work.v1.Node
-	(*work.Heartbeat)(nil),       // 36: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),         // 37: dc.work.v1.Outcome
-	(*work.Look)(nil),            // 38: dc.work.v1.Look
-	(*work.Exec)(nil),            // 39: dc.work.v1.Exec
-	(*work.Placed)(nil),          // 40: dc.work.v1.Placed
-	(*work.Orders)(nil),          // 41: dc.work.v1.Orders
-	(*work.Sight)(nil),           // 42: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),      // 43: dc.work.v1.ExecOutput
+	(*LeasesBeginRequest)(nil),      // 0: dc.v1.LeasesBeginRequest
+	(*LeasesBeginReply)(nil),        // 1: dc.v1.LeasesBeginReply
+	(*LeasesRenewRequest)(nil),      // 2: dc.v1.LeasesRenewRequest
+	(*LeasesRenewReply)(nil),        // 3: dc.v1.LeasesRenewReply
+	(*JobsText)(nil),                // 4: dc.v1.JobsText
+	(*JobsSubmitRequest)(nil),       // 5: dc.v1.JobsSubmitRequest
+	(*JobsControlRequest)(nil),      // 6: dc.v1.JobsControlRequest
+	(*JobsConfigureRequest)(nil),    // 7: dc.v1.JobsConfigureRequest
+	(*JobsQuery)(nil),               // 8: dc.v1.JobsQuery
+	(*JobsList)(nil),                // 9: dc.v1.JobsList
+	(*JobsVersions)(nil),            // 10: dc.v1.JobsVersions
+	(*JobsTasks)(nil),               // 11: dc.v1.JobsTasks
+	(*JobsEvents)(nil),              // 12: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),           // 13: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),               // 14: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),     // 15: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),       // 16: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),         // 17: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),       // 18: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),     // 19: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),     // 20: dc.v1.AttemptsExecRequest
+	(*JobsPlacedRequest)(nil),       // 21: dc.v1.JobsPlacedRequest
+	(*JobsPlaced)(nil),              // 22: dc.v1.JobsPlaced
+	(*JobsOpenVolumesRequest)(nil),  // 23: dc.v1.JobsOpenVolumesRequest
+	(*JobsVolumes)(nil),             // 24: dc.v1.JobsVolumes
+	(*JobsRemoveVolumeRequest)(nil), // 25: dc.v1.JobsRemoveVolumeRequest
+	nil,                             // 26: dc.v1.JobsTasks.NodesEntry
+	nil,                             // 27: dc.v1.JobsEvents.NodesEntry
+	(*Header)(nil),                  // 28: dc.v1.Header
+	(*work.Attempt)(nil),            // 29: dc.work.v1.Attempt
+	(*work.Control)(nil),            // 30: dc.work.v1.Control
+	(*work.Settings)(nil),           // 31: dc.work.v1.Settings
+	(*work.Job)(nil),                // 32: dc.work.v1.Job
+	(*work.Version)(nil),            // 33: dc.work.v1.Version
+	(*work.Task)(nil),               // 34: dc.work.v1.Task
+	(*work.Events)(nil),             // 35: dc.work.v1.Events
+	(*work.Endpoint)(nil),           // 36: dc.work.v1.Endpoint
+	(*work.Load)(nil),               // 37: dc.work.v1.Load
+	(*work.Node)(nil),               // 38: dc.work.v1.Node
+	(*work.Heartbeat)(nil),          // 39: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),            // 40: dc.work.v1.Outcome
+	(*work.Look)(nil),               // 41: dc.work.v1.Look
+	(*work.Exec)(nil),               // 42: dc.work.v1.Exec
+	(*work.Placed)(nil),             // 43: dc.work.v1.Placed
+	(*work.Owner)(nil),              // 44: dc.work.v1.Owner
+	(*work.Volume)(nil),             // 45: dc.work.v1.Volume
+	(*work.Orders)(nil),             // 46: dc.work.v1.Orders
+	(*work.Sight)(nil),              // 47: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),         // 48: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	25, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	25, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	26, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	25, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	25, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	27, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	25, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	28, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	25, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	29, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	30, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	31, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	23, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	32, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	24, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	33, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	34, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	25, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	35, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	25, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	36, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	25, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	37, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	25, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	38, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	25, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	39, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	25, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	40, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	5,  // 29: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 30: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 31: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 32: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 33: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 34: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 35: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 36: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 37: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 38: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 39: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 40: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 41: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 42: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 43: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 44: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 45: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 46: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	21, // 47: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	19, // 48: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 49: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 50: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 51: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 52: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 53: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 54: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 55: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	28, // 56: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	29, // 57: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 58: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 59: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 60: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 61: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 62: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	29, // 63: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 64: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 65: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 66: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 67: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	41, // 68: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 69: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	22, // 70: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	42, // 71: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	43, // 72: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 73: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 74: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	52, // [52:75] is the sub-list for method output_type
-	29, // [29:52] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	28, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	28, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	29, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	28, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	28, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	30, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	28, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	31, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	28, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	32, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	33, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	34, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	26, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	35, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	27, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	36, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	37, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	28, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	38, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	28, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	39, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	28, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	40, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	28, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	41, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	28, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	42, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	28, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	43, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	28, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	44, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	45, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	28, // 32: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	5,  // 33: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 34: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 35: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 36: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 37: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 38: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 39: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 40: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 41: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 42: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 43: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 44: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 45: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 46: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 47: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 48: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 49: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 50: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	21, // 51: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	23, // 52: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	8,  // 53: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	25, // 54: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	19, // 55: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 56: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 57: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 58: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 59: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 60: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 61: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 62: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	31, // 63: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	32, // 64: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 65: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 66: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 67: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 68: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 69: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	32, // 70: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 71: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 72: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 73: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 74: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	46, // 75: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 76: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	22, // 77: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	24, // 78: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	24, // 79: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 80: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	47, // 81: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	48, // 82: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 83: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 84: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	59, // [59:85] is the sub-list for method output_type
+	33, // [33:59] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -1442,7 +1643,7 @@ func file_job_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

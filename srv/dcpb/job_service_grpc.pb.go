@@ -22,25 +22,28 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Jobs_Submit_FullMethodName    = "/dc.v1.Jobs/Submit"
-	Jobs_Check_FullMethodName     = "/dc.v1.Jobs/Check"
-	Jobs_Plan_FullMethodName      = "/dc.v1.Jobs/Plan"
-	Jobs_Control_FullMethodName   = "/dc.v1.Jobs/Control"
-	Jobs_Configure_FullMethodName = "/dc.v1.Jobs/Configure"
-	Jobs_Get_FullMethodName       = "/dc.v1.Jobs/Get"
-	Jobs_List_FullMethodName      = "/dc.v1.Jobs/List"
-	Jobs_Runs_FullMethodName      = "/dc.v1.Jobs/Runs"
-	Jobs_Versions_FullMethodName  = "/dc.v1.Jobs/Versions"
-	Jobs_Tasks_FullMethodName     = "/dc.v1.Jobs/Tasks"
-	Jobs_Events_FullMethodName    = "/dc.v1.Jobs/Events"
-	Jobs_Await_FullMethodName     = "/dc.v1.Jobs/Await"
-	Jobs_Why_FullMethodName       = "/dc.v1.Jobs/Why"
-	Jobs_Endpoints_FullMethodName = "/dc.v1.Jobs/Endpoints"
-	Jobs_Loads_FullMethodName     = "/dc.v1.Jobs/Loads"
-	Jobs_Register_FullMethodName  = "/dc.v1.Jobs/Register"
-	Jobs_Sync_FullMethodName      = "/dc.v1.Jobs/Sync"
-	Jobs_Report_FullMethodName    = "/dc.v1.Jobs/Report"
-	Jobs_Placed_FullMethodName    = "/dc.v1.Jobs/Placed"
+	Jobs_Submit_FullMethodName       = "/dc.v1.Jobs/Submit"
+	Jobs_Check_FullMethodName        = "/dc.v1.Jobs/Check"
+	Jobs_Plan_FullMethodName         = "/dc.v1.Jobs/Plan"
+	Jobs_Control_FullMethodName      = "/dc.v1.Jobs/Control"
+	Jobs_Configure_FullMethodName    = "/dc.v1.Jobs/Configure"
+	Jobs_Get_FullMethodName          = "/dc.v1.Jobs/Get"
+	Jobs_List_FullMethodName         = "/dc.v1.Jobs/List"
+	Jobs_Runs_FullMethodName         = "/dc.v1.Jobs/Runs"
+	Jobs_Versions_FullMethodName     = "/dc.v1.Jobs/Versions"
+	Jobs_Tasks_FullMethodName        = "/dc.v1.Jobs/Tasks"
+	Jobs_Events_FullMethodName       = "/dc.v1.Jobs/Events"
+	Jobs_Await_FullMethodName        = "/dc.v1.Jobs/Await"
+	Jobs_Why_FullMethodName          = "/dc.v1.Jobs/Why"
+	Jobs_Endpoints_FullMethodName    = "/dc.v1.Jobs/Endpoints"
+	Jobs_Loads_FullMethodName        = "/dc.v1.Jobs/Loads"
+	Jobs_Register_FullMethodName     = "/dc.v1.Jobs/Register"
+	Jobs_Sync_FullMethodName         = "/dc.v1.Jobs/Sync"
+	Jobs_Report_FullMethodName       = "/dc.v1.Jobs/Report"
+	Jobs_Placed_FullMethodName       = "/dc.v1.Jobs/Placed"
+	Jobs_OpenVolumes_FullMethodName  = "/dc.v1.Jobs/OpenVolumes"
+	Jobs_Volumes_FullMethodName      = "/dc.v1.Jobs/Volumes"
+	Jobs_RemoveVolume_FullMethodName = "/dc.v1.Jobs/RemoveVolume"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -70,6 +73,10 @@ type JobsClient interface {
 	Report(ctx context.Context, in *JobsReportRequest, opts ...grpc.CallOption) (*JobsText, error)
 	// Placed lists the jobs that have tasks on some nodes.
 	Placed(ctx context.Context, in *JobsPlacedRequest, opts ...grpc.CallOption) (*JobsPlaced, error)
+	// OpenVolumes finds the volumes of an attempt for its node, and makes it the holder of the exclusive ones.
+	OpenVolumes(ctx context.Context, in *JobsOpenVolumesRequest, opts ...grpc.CallOption) (*JobsVolumes, error)
+	Volumes(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVolumes, error)
+	RemoveVolume(ctx context.Context, in *JobsRemoveVolumeRequest, opts ...grpc.CallOption) (*JobsText, error)
 }
 
 type jobsClient struct {
@@ -270,6 +277,36 @@ func (c *jobsClient) Placed(ctx context.Context, in *JobsPlacedRequest, opts ...
 	return out, nil
 }
 
+func (c *jobsClient) OpenVolumes(ctx context.Context, in *JobsOpenVolumesRequest, opts ...grpc.CallOption) (*JobsVolumes, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsVolumes)
+	err := c.cc.Invoke(ctx, Jobs_OpenVolumes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Volumes(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVolumes, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsVolumes)
+	err := c.cc.Invoke(ctx, Jobs_Volumes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) RemoveVolume(ctx context.Context, in *JobsRemoveVolumeRequest, opts ...grpc.CallOption) (*JobsText, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_RemoveVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -297,6 +334,10 @@ type JobsServer interface {
 	Report(context.Context, *JobsReportRequest) (*JobsText, error)
 	// Placed lists the jobs that have tasks on some nodes.
 	Placed(context.Context, *JobsPlacedRequest) (*JobsPlaced, error)
+	// OpenVolumes finds the volumes of an attempt for its node, and makes it the holder of the exclusive ones.
+	OpenVolumes(context.Context, *JobsOpenVolumesRequest) (*JobsVolumes, error)
+	Volumes(context.Context, *JobsQuery) (*JobsVolumes, error)
+	RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -363,6 +404,15 @@ func (UnimplementedJobsServer) Report(context.Context, *JobsReportRequest) (*Job
 }
 func (UnimplementedJobsServer) Placed(context.Context, *JobsPlacedRequest) (*JobsPlaced, error) {
 	return nil, status.Error(codes.Unimplemented, "method Placed not implemented")
+}
+func (UnimplementedJobsServer) OpenVolumes(context.Context, *JobsOpenVolumesRequest) (*JobsVolumes, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpenVolumes not implemented")
+}
+func (UnimplementedJobsServer) Volumes(context.Context, *JobsQuery) (*JobsVolumes, error) {
+	return nil, status.Error(codes.Unimplemented, "method Volumes not implemented")
+}
+func (UnimplementedJobsServer) RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveVolume not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -727,6 +777,60 @@ func _Jobs_Placed_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_OpenVolumes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsOpenVolumesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).OpenVolumes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_OpenVolumes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).OpenVolumes(ctx, req.(*JobsOpenVolumesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Volumes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Volumes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Volumes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Volumes(ctx, req.(*JobsQuery))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_RemoveVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsRemoveVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).RemoveVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_RemoveVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).RemoveVolume(ctx, req.(*JobsRemoveVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -809,6 +913,18 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Placed",
 			Handler:    _Jobs_Placed_Handler,
+		},
+		{
+			MethodName: "OpenVolumes",
+			Handler:    _Jobs_OpenVolumes_Handler,
+		},
+		{
+			MethodName: "Volumes",
+			Handler:    _Jobs_Volumes_Handler,
+		},
+		{
+			MethodName: "RemoveVolume",
+			Handler:    _Jobs_RemoveVolume_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -34,6 +34,10 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Jobs_Sync_FullMethodName:      node,
 		dcpb.Jobs_Report_FullMethodName:    node,
 		dcpb.Jobs_Placed_FullMethodName:    node,
+
+		dcpb.Jobs_OpenVolumes_FullMethodName:  node,
+		dcpb.Jobs_Volumes_FullMethodName:      user,
+		dcpb.Jobs_RemoveVolume_FullMethodName: user,
 	}
 }
 

@@ -235,7 +235,7 @@ func (s *Service) Why(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsText, e
 	var lines []string
 	err := s.viewCell(ctx, q, func(t *term, j *work.Job, live *scheduler.Job) error {
 		if live != nil {
-			lines = scheduler.Why(t.broker.Cell, live, t.replica.Clock())
+			lines = append(scheduler.Why(t.broker.Cell, live, t.replica.Clock()), t.volumeWaitsLocked(live)...)
 		}
 		if j.Reason != "" {
 			lines = append(lines, j.Reason)

@@ -37,6 +37,9 @@ type Config struct {
 	// RemoveTree removes a path below /dc/data and all that is in it, as ctx's principal. Optional.
 	RemoveTree func(ctx context.Context, path string) error
 
+	// Files serves volumes. Optional.
+	Files Files
+
 	// Trees lists the directories below /dc, which a spec may name in mounts. Optional.
 	Trees func() []string
 

@@ -49,6 +49,8 @@ type term struct {
 
 	scratches map[uint64]scratch // by job
 
+	volumeWaits map[uint64]volumeWait // by fencing token
+
 	judgedBy *policy.Rules
 	unjudged map[uint64]struct{} // the jobs that have changed since they were judged by those rules
 }
@@ -58,6 +60,7 @@ func newTerm(cfg *Config, r replica.Replica) *term {
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
 		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
+		volumeWaits: map[uint64]volumeWait{},
 	}
 	t.catalog = newCatalog(t)
 	return t
@@ -82,6 +85,7 @@ func (t *term) run(ctx context.Context) error {
 	wg.Go(func() { t.removeScratches(ctx) })
 	wg.Go(func() { t.leadBreakpoints(ctx) })
 	wg.Go(func() { t.followRules(ctx) })
+	wg.Go(func() { t.sweepVolumes(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }

@@ -249,6 +249,7 @@ type DataCommand struct {
 	//	*DataCommand_Batch
 	//	*DataCommand_Undelegate
 	//	*DataCommand_TrashUse
+	//	*DataCommand_RaiseFences
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -696,6 +697,15 @@ func (x *DataCommand) GetTrashUse() *DataTrashUse {
 	return nil
 }
 
+func (x *DataCommand) GetRaiseFences() *DataRaiseFences {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_RaiseFences); ok {
+			return x.RaiseFences
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -854,6 +864,10 @@ type DataCommand_TrashUse struct {
 	TrashUse *DataTrashUse `protobuf:"bytes,65,opt,name=trash_use,json=trashUse,proto3,oneof"` // format 0.13
 }
 
+type DataCommand_RaiseFences struct {
+	RaiseFences *DataRaiseFences `protobuf:"bytes,66,opt,name=raise_fences,json=raiseFences,proto3,oneof"` // format 0.13
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -929,6 +943,8 @@ func (*DataCommand_Batch) isDataCommand_Op() {}
 func (*DataCommand_Undelegate) isDataCommand_Op() {}
 
 func (*DataCommand_TrashUse) isDataCommand_Op() {}
+
+func (*DataCommand_RaiseFences) isDataCommand_Op() {}
 
 // DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
 type DataSettings struct {
@@ -6085,12 +6101,57 @@ func (x *DataUsage) GetSeq() uint64 {
 	return 0
 }
 
+// DataRaiseFences makes a group refuse the tokens below these.
+type DataRaiseFences struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Fences        []*DataFence           `protobuf:"bytes,1,rep,name=fences,proto3" json:"fences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRaiseFences) Reset() {
+	*x = DataRaiseFences{}
+	mi := &file_data_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRaiseFences) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRaiseFences) ProtoMessage() {}
+
+func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRaiseFences.ProtoReflect.Descriptor instead.
+func (*DataRaiseFences) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *DataRaiseFences) GetFences() []*DataFence {
+	if x != nil {
+		return x.Fences
+	}
+	return nil
+}
+
 var File_data_proto protoreflect.FileDescriptor
 
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xa3\x13\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xe8\x13\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -6144,7 +6205,8 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
 	"undelegate\x12:\n" +
-	"\ttrash_use\x18A \x01(\v2\x1b.dc.command.v1.DataTrashUseH\x00R\btrashUseB\x04\n" +
+	"\ttrash_use\x18A \x01(\v2\x1b.dc.command.v1.DataTrashUseH\x00R\btrashUse\x12C\n" +
+	"\fraise_fences\x18B \x01(\v2\x1e.dc.command.v1.DataRaiseFencesH\x00R\vraiseFencesB\x04\n" +
 	"\x02op\"\xda\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
@@ -6621,7 +6683,9 @@ const file_data_proto_rawDesc = "" +
 	"\tDataUsage\x12\x16\n" +
 	"\x06inodes\x18\x01 \x01(\x03R\x06inodes\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x10\n" +
-	"\x03seq\x18\x03 \x01(\x04R\x03seqB\x1bZ\x19missingos/storage/commandb\x06proto3"
+	"\x03seq\x18\x03 \x01(\x04R\x03seq\"C\n" +
+	"\x0fDataRaiseFences\x120\n" +
+	"\x06fences\x18\x01 \x03(\v2\x18.dc.command.v1.DataFenceR\x06fencesB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
 	file_data_proto_rawDescOnce sync.Once
@@ -6636,7 +6700,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -6711,10 +6775,11 @@ var file_data_proto_goTypes = []any{
 	(*DataBlock)(nil),            // 70: dc.command.v1.DataBlock
 	(*DataLocks)(nil),            // 71: dc.command.v1.DataLocks
 	(*DataUsage)(nil),            // 72: dc.command.v1.DataUsage
-	(*DataCatalogStep)(nil),      // 73: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 74: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 75: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 76: dc.command.v1.DataDropVersions
+	(*DataRaiseFences)(nil),      // 73: dc.command.v1.DataRaiseFences
+	(*DataCatalogStep)(nil),      // 74: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 75: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 76: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 77: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
@@ -6749,68 +6814,70 @@ var file_data_proto_depIdxs = []int32{
 	23, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	73, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	74, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	75, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	76, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	74, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	75, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	76, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	77, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
 	44, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
 	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
 	22, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
-	4,  // 41: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
-	10, // 42: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
-	10, // 43: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
-	3,  // 44: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	53, // 45: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	68, // 46: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	25, // 47: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	28, // 48: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	29, // 49: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	32, // 50: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	31, // 51: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	28, // 52: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	29, // 53: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	28, // 54: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	72, // 55: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	72, // 56: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	67, // 57: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
-	40, // 58: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	42, // 59: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	31, // 60: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	31, // 61: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 62: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	45, // 63: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	53, // 64: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	53, // 65: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	52, // 66: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	58, // 67: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	59, // 68: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 69: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 70: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	53, // 71: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	28, // 72: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	61, // 73: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	63, // 74: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	52, // 75: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	25, // 76: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	68, // 77: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 78: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	24, // 79: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	46, // 80: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 81: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 82: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	65, // 83: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 84: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	66, // 85: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	66, // 86: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 87: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 88: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	89, // [89:89] is the sub-list for method output_type
-	89, // [89:89] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	73, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
+	4,  // 42: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	10, // 43: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	10, // 44: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	3,  // 45: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	53, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	68, // 47: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	25, // 48: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	28, // 49: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	29, // 50: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	32, // 51: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	31, // 52: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	28, // 53: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	29, // 54: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	28, // 55: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	72, // 56: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	72, // 57: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	67, // 58: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	40, // 59: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	42, // 60: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	31, // 61: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	31, // 62: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 63: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	45, // 64: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	53, // 65: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	53, // 66: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	52, // 67: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	58, // 68: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	59, // 69: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 70: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 71: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	53, // 72: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	28, // 73: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	61, // 74: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	63, // 75: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	52, // 76: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	25, // 77: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	68, // 78: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 79: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	24, // 80: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	46, // 81: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 82: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 83: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	65, // 84: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 85: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	66, // 86: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	66, // 87: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 88: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 89: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	61, // 90: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -6858,6 +6925,7 @@ func file_data_proto_init() {
 		(*DataCommand_Batch)(nil),
 		(*DataCommand_Undelegate)(nil),
 		(*DataCommand_TrashUse)(nil),
+		(*DataCommand_RaiseFences)(nil),
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
@@ -6871,7 +6939,7 @@ func file_data_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   70,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,6 +41,7 @@ type JobsCommand struct {
 	//	*JobsCommand_Configure
 	//	*JobsCommand_Purge
 	//	*JobsCommand_Upgrade
+	//	*JobsCommand_Volumes
 	Op            isJobsCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -194,6 +195,15 @@ func (x *JobsCommand) GetUpgrade() *JobsSubmit {
 	return nil
 }
 
+func (x *JobsCommand) GetVolumes() *JobsVolumes {
+	if x != nil {
+		if x, ok := x.Op.(*JobsCommand_Volumes); ok {
+			return x.Volumes
+		}
+	}
+	return nil
+}
+
 type isJobsCommand_Op interface {
 	isJobsCommand_Op()
 }
@@ -238,6 +248,10 @@ type JobsCommand_Upgrade struct {
 	Upgrade *JobsSubmit `protobuf:"bytes,21,opt,name=upgrade,proto3,oneof"` // the job of that name from the rows of version 0.5
 }
 
+type JobsCommand_Volumes struct {
+	Volumes *JobsVolumes `protobuf:"bytes,30,opt,name=volumes,proto3,oneof"` // behind the gate of 0.13
+}
+
 func (*JobsCommand_Begin) isJobsCommand_Op() {}
 
 func (*JobsCommand_Submit) isJobsCommand_Op() {}
@@ -257,6 +271,8 @@ func (*JobsCommand_Configure) isJobsCommand_Op() {}
 func (*JobsCommand_Purge) isJobsCommand_Op() {}
 
 func (*JobsCommand_Upgrade) isJobsCommand_Op() {}
+
+func (*JobsCommand_Volumes) isJobsCommand_Op() {}
 
 // JobsSubmit adds a job, updates a live one of that name, or runs an ended one anew.
 type JobsSubmit struct {
@@ -335,6 +351,59 @@ func (x *JobsSubmit) GetSharedName() bool {
 	return false
 }
 
+// JobsVolumes changes the records of exclusive volumes.
+type JobsVolumes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Fenced        []*work.Volume         `protobuf:"bytes,1,rep,name=fenced,proto3" json:"fenced,omitempty"` // by ino and fence: every data group refuses their holders, so they are removed
+	Take          []*work.Volume         `protobuf:"bytes,2,rep,name=take,proto3" json:"take,omitempty"`     // refused if one overlaps a record that stays
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsVolumes) Reset() {
+	*x = JobsVolumes{}
+	mi := &file_jobs_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsVolumes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsVolumes) ProtoMessage() {}
+
+func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
+	mi := &file_jobs_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsVolumes.ProtoReflect.Descriptor instead.
+func (*JobsVolumes) Descriptor() ([]byte, []int) {
+	return file_jobs_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *JobsVolumes) GetFenced() []*work.Volume {
+	if x != nil {
+		return x.Fenced
+	}
+	return nil
+}
+
+func (x *JobsVolumes) GetTake() []*work.Volume {
+	if x != nil {
+		return x.Take
+	}
+	return nil
+}
+
 type JobsReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcomes      []*work.Outcome        `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
@@ -344,7 +413,7 @@ type JobsReport struct {
 
 func (x *JobsReport) Reset() {
 	*x = JobsReport{}
-	mi := &file_jobs_proto_msgTypes[2]
+	mi := &file_jobs_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -356,7 +425,7 @@ func (x *JobsReport) String() string {
 func (*JobsReport) ProtoMessage() {}
 
 func (x *JobsReport) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[2]
+	mi := &file_jobs_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -369,7 +438,7 @@ func (x *JobsReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsReport.ProtoReflect.Descriptor instead.
 func (*JobsReport) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{2}
+	return file_jobs_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *JobsReport) GetOutcomes() []*work.Outcome {
@@ -388,7 +457,7 @@ type JobsExpire struct {
 
 func (x *JobsExpire) Reset() {
 	*x = JobsExpire{}
-	mi := &file_jobs_proto_msgTypes[3]
+	mi := &file_jobs_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -400,7 +469,7 @@ func (x *JobsExpire) String() string {
 func (*JobsExpire) ProtoMessage() {}
 
 func (x *JobsExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[3]
+	mi := &file_jobs_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -413,7 +482,7 @@ func (x *JobsExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsExpire.ProtoReflect.Descriptor instead.
 func (*JobsExpire) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{3}
+	return file_jobs_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JobsExpire) GetNodes() []*work.Node {
@@ -434,7 +503,7 @@ type JobsResult struct {
 
 func (x *JobsResult) Reset() {
 	*x = JobsResult{}
-	mi := &file_jobs_proto_msgTypes[4]
+	mi := &file_jobs_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -446,7 +515,7 @@ func (x *JobsResult) String() string {
 func (*JobsResult) ProtoMessage() {}
 
 func (x *JobsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[4]
+	mi := &file_jobs_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -459,7 +528,7 @@ func (x *JobsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsResult.ProtoReflect.Descriptor instead.
 func (*JobsResult) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{4}
+	return file_jobs_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *JobsResult) GetName() string {
@@ -495,7 +564,7 @@ type JobsState struct {
 
 func (x *JobsState) Reset() {
 	*x = JobsState{}
-	mi := &file_jobs_proto_msgTypes[5]
+	mi := &file_jobs_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -507,7 +576,7 @@ func (x *JobsState) String() string {
 func (*JobsState) ProtoMessage() {}
 
 func (x *JobsState) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[5]
+	mi := &file_jobs_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -520,7 +589,7 @@ func (x *JobsState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsState.ProtoReflect.Descriptor instead.
 func (*JobsState) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{5}
+	return file_jobs_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *JobsState) GetLastJob() uint64 {
@@ -565,7 +634,7 @@ type JobsRoom struct {
 
 func (x *JobsRoom) Reset() {
 	*x = JobsRoom{}
-	mi := &file_jobs_proto_msgTypes[6]
+	mi := &file_jobs_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +646,7 @@ func (x *JobsRoom) String() string {
 func (*JobsRoom) ProtoMessage() {}
 
 func (x *JobsRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_jobs_proto_msgTypes[6]
+	mi := &file_jobs_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +659,7 @@ func (x *JobsRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRoom.ProtoReflect.Descriptor instead.
 func (*JobsRoom) Descriptor() ([]byte, []int) {
-	return file_jobs_proto_rawDescGZIP(), []int{6}
+	return file_jobs_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JobsRoom) GetOpen() bool {
@@ -633,8 +702,8 @@ var File_jobs_proto protoreflect.FileDescriptor
 const file_jobs_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"jobs.proto\x12\rdc.command.v1\x1a\n" +
-	"work.proto\"\x9e\x04\n" +
+	"jobs.proto\x12\rdc.command.v1\x1a\fvolume.proto\x1a\n" +
+	"work.proto\"\xd6\x04\n" +
 	"\vJobsCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
 	"\x03uid\x18\n" +
@@ -649,7 +718,8 @@ const file_jobs_proto_rawDesc = "" +
 	"\x06expire\x18\x12 \x01(\v2\x19.dc.command.v1.JobsExpireH\x00R\x06expire\x124\n" +
 	"\tconfigure\x18\x13 \x01(\v2\x14.dc.work.v1.SettingsH\x00R\tconfigure\x12\x16\n" +
 	"\x05purge\x18\x14 \x01(\x04H\x00R\x05purge\x125\n" +
-	"\aupgrade\x18\x15 \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\aupgradeB\x04\n" +
+	"\aupgrade\x18\x15 \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\aupgrade\x126\n" +
+	"\avolumes\x18\x1e \x01(\v2\x1a.dc.command.v1.JobsVolumesH\x00R\avolumesB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\n" +
 	"\"\xc2\x01\n" +
 	"\n" +
@@ -659,7 +729,10 @@ const file_jobs_proto_rawDesc = "" +
 	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\x12'\n" +
 	"\x05owner\x18\x04 \x01(\v2\x11.dc.work.v1.OwnerR\x05owner\x12\x1f\n" +
 	"\vshared_name\x18\x05 \x01(\bR\n" +
-	"sharedName\"=\n" +
+	"sharedName\"a\n" +
+	"\vJobsVolumes\x12*\n" +
+	"\x06fenced\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\x06fenced\x12&\n" +
+	"\x04take\x18\x02 \x03(\v2\x12.dc.work.v1.VolumeR\x04take\"=\n" +
 	"\n" +
 	"JobsReport\x12/\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x13.dc.work.v1.OutcomeR\boutcomes\"4\n" +
@@ -696,43 +769,48 @@ func file_jobs_proto_rawDescGZIP() []byte {
 	return file_jobs_proto_rawDescData
 }
 
-var file_jobs_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_jobs_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_jobs_proto_goTypes = []any{
 	(*JobsCommand)(nil),   // 0: dc.command.v1.JobsCommand
 	(*JobsSubmit)(nil),    // 1: dc.command.v1.JobsSubmit
-	(*JobsReport)(nil),    // 2: dc.command.v1.JobsReport
-	(*JobsExpire)(nil),    // 3: dc.command.v1.JobsExpire
-	(*JobsResult)(nil),    // 4: dc.command.v1.JobsResult
-	(*JobsState)(nil),     // 5: dc.command.v1.JobsState
-	(*JobsRoom)(nil),      // 6: dc.command.v1.JobsRoom
-	(*work.Control)(nil),  // 7: dc.work.v1.Control
-	(*work.Plan)(nil),     // 8: dc.work.v1.Plan
-	(*work.Node)(nil),     // 9: dc.work.v1.Node
-	(*work.Settings)(nil), // 10: dc.work.v1.Settings
-	(*work.Version)(nil),  // 11: dc.work.v1.Version
-	(*work.Shape)(nil),    // 12: dc.work.v1.Shape
-	(*work.Owner)(nil),    // 13: dc.work.v1.Owner
-	(*work.Outcome)(nil),  // 14: dc.work.v1.Outcome
+	(*JobsVolumes)(nil),   // 2: dc.command.v1.JobsVolumes
+	(*JobsReport)(nil),    // 3: dc.command.v1.JobsReport
+	(*JobsExpire)(nil),    // 4: dc.command.v1.JobsExpire
+	(*JobsResult)(nil),    // 5: dc.command.v1.JobsResult
+	(*JobsState)(nil),     // 6: dc.command.v1.JobsState
+	(*JobsRoom)(nil),      // 7: dc.command.v1.JobsRoom
+	(*work.Control)(nil),  // 8: dc.work.v1.Control
+	(*work.Plan)(nil),     // 9: dc.work.v1.Plan
+	(*work.Node)(nil),     // 10: dc.work.v1.Node
+	(*work.Settings)(nil), // 11: dc.work.v1.Settings
+	(*work.Version)(nil),  // 12: dc.work.v1.Version
+	(*work.Shape)(nil),    // 13: dc.work.v1.Shape
+	(*work.Owner)(nil),    // 14: dc.work.v1.Owner
+	(*work.Volume)(nil),   // 15: dc.work.v1.Volume
+	(*work.Outcome)(nil),  // 16: dc.work.v1.Outcome
 }
 var file_jobs_proto_depIdxs = []int32{
 	1,  // 0: dc.command.v1.JobsCommand.submit:type_name -> dc.command.v1.JobsSubmit
-	7,  // 1: dc.command.v1.JobsCommand.control:type_name -> dc.work.v1.Control
-	8,  // 2: dc.command.v1.JobsCommand.plan:type_name -> dc.work.v1.Plan
-	2,  // 3: dc.command.v1.JobsCommand.report:type_name -> dc.command.v1.JobsReport
-	9,  // 4: dc.command.v1.JobsCommand.register:type_name -> dc.work.v1.Node
-	3,  // 5: dc.command.v1.JobsCommand.expire:type_name -> dc.command.v1.JobsExpire
-	10, // 6: dc.command.v1.JobsCommand.configure:type_name -> dc.work.v1.Settings
+	8,  // 1: dc.command.v1.JobsCommand.control:type_name -> dc.work.v1.Control
+	9,  // 2: dc.command.v1.JobsCommand.plan:type_name -> dc.work.v1.Plan
+	3,  // 3: dc.command.v1.JobsCommand.report:type_name -> dc.command.v1.JobsReport
+	10, // 4: dc.command.v1.JobsCommand.register:type_name -> dc.work.v1.Node
+	4,  // 5: dc.command.v1.JobsCommand.expire:type_name -> dc.command.v1.JobsExpire
+	11, // 6: dc.command.v1.JobsCommand.configure:type_name -> dc.work.v1.Settings
 	1,  // 7: dc.command.v1.JobsCommand.upgrade:type_name -> dc.command.v1.JobsSubmit
-	11, // 8: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
-	12, // 9: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
-	13, // 10: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
-	14, // 11: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
-	9,  // 12: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	2,  // 8: dc.command.v1.JobsCommand.volumes:type_name -> dc.command.v1.JobsVolumes
+	12, // 9: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
+	13, // 10: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
+	14, // 11: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
+	15, // 12: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
+	15, // 13: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
+	16, // 14: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
+	10, // 15: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_jobs_proto_init() }
@@ -751,6 +829,7 @@ func file_jobs_proto_init() {
 		(*JobsCommand_Configure)(nil),
 		(*JobsCommand_Purge)(nil),
 		(*JobsCommand_Upgrade)(nil),
+		(*JobsCommand_Volumes)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -758,7 +837,7 @@ func file_jobs_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_jobs_proto_rawDesc), len(file_jobs_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -20,8 +20,8 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, asUser, "dc.v1.Jobs", "Submit", "Check", "Plan", "Control", "Configure", "Get", "List", "Runs",
-		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads")
-	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed")
+		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume")
+	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed", "OpenVolumes")
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
 	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
 	everyMethod(rows, closed, "dc.v1.Leases", "Begin", "Renew")
@@ -98,6 +98,8 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 		{"a denied spec", w.alice, versions, query(hidden, 1), refused},
 		{"all", w.alice, dcpb.Jobs_List_FullMethodName, nil, succeeds},
 		{"all", w.alice, dcpb.Jobs_Loads_FullMethodName, nil, succeeds},
+		{"own", w.alice, dcpb.Jobs_Volumes_FullMethodName, nil, succeeds},
+		{"no such volume", w.alice, dcpb.Jobs_RemoveVolume_FullMethodName, nil, admitted},
 		{"allowed", w.alice, dcpb.Jobs_Endpoints_FullMethodName, query(bobs, 0), admitted},
 		{"denied", w.alice, dcpb.Jobs_Endpoints_FullMethodName, query(hidden, 0), refused},
 	}
@@ -134,6 +136,9 @@ func checkAgentCalls(t *testing.T, w *workerWorld) {
 		{"the end of another node's task", w.idle, dcpb.Jobs_Report_FullMethodName, &dcpb.JobsReportRequest{
 			Outcomes: []*work.Outcome{{Job: w.jobID, Fence: tasks[0].Fence, Node: 2, What: work.Outcome_FAILED}},
 		}, succeeds},
+		{"another node's task", w.idle, dcpb.Jobs_OpenVolumes_FullMethodName, &dcpb.JobsOpenVolumesRequest{
+			Job: w.jobID, Fence: tasks[0].Fence,
+		}, refused},
 		{"a node", w.idle, dcpb.Jobs_Placed_FullMethodName, &dcpb.JobsPlacedRequest{Nodes: []uint64{2}}, succeeds},
 	})
 	if j, err := jobs.Job(ctx, w.jobID); err != nil || j.Failed > 0 {

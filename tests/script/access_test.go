@@ -142,6 +142,8 @@ var controlFiles = []controlFile{
 	{"jobs/.dc/nodes", everybody, nobody, ""},
 	{"jobs/.dc/problems", everybody, nobody, ""},
 	{"jobs/.dc/ps", everybody, nobody, ""},
+	{"jobs/.dc/volumes", everybody, nobody, ""},
+	{"jobs/.dc/volumes.ctl", everybody, everybody, "# nothing"},
 	{"jobs/NAME/ctl", everybody, owner, "# nothing"},
 	{"jobs/NAME/events", everybody, nobody, ""},
 	{"jobs/NAME/log", owner, nobody, ""},

@@ -32,6 +32,9 @@ type debuggerEntry struct {
 }
 
 func (s *shim) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
+	if s.twoStages() && len(s.Volumes) > 0 { // nsenter runs as the host's root, and a volume could replace what it loads
+		return child{}, errors.New("a contained task of root that has volumes needs an image to be debugged")
+	}
 	e, err := MemoryFile(debuggerEntry{
 		entry:   entry{Command: r.Command, Env: r.Env, UID: s.UID, GID: s.GID, Groups: s.Groups},
 		Cgroups: len(cgroups), Sandbox: s.Sandbox, Image: s.Runtime != nil, Contained: s.Contained,

@@ -31,6 +31,9 @@ const (
 // ProbeArgument makes a shim that can contain tasks exit with status 0. An older one fails.
 const ProbeArgument = "can-contain"
 
+// VolumesArgument is ProbeArgument for a shim that can mount volumes.
+const VolumesArgument = "can-mount-volumes"
+
 // The descriptors that a shim is started with.
 const (
 	listenerFD = 3 + iota
@@ -71,6 +74,8 @@ type Brief struct {
 
 	// KeepFor is not 0 if the task outlives its lease. It is how long the task goes on without any daemon.
 	KeepFor time.Duration `json:",omitempty"`
+
+	Volumes []Volume `json:",omitempty"`
 
 	// CgroupView has the cgroups that a sandbox shows, by their names in CgroupPath: "." for the v2 hierarchy alone,
 	// or else lists of v1 controllers and "unified". With it the task has a cgroup namespace.

@@ -69,6 +69,7 @@ func (s *shim) isolate() error {
 	if s.OwnProgram {
 		b.do("copy", ProgramPath, copyProgram)
 	}
+	points := b.mountPoints(s)
 	b.do("make read-only", "/", func() error {
 		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV})
 	})
@@ -76,6 +77,7 @@ func (s *shim) isolate() error {
 		return unix.MountSetattr(unix.AT_FDCWD, root, 0, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NODEV})
 	})
 	b.private(s)
+	b.volumes(s, points)
 	if s.Runtime != nil {
 		b.bundle(&s.Brief)
 		b.pivot(root)

@@ -74,7 +74,7 @@ func Main() int {
 		return watchExit()
 	case debugArgument:
 		return enterDebugger()
-	case ProbeArgument:
+	case ProbeArgument, VolumesArgument:
 		return 0
 	case proxy.Argument:
 		return proxy.Main()

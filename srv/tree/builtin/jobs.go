@@ -13,6 +13,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/srv/auth/authclient"
 	"missingos/srv/client"
+	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug/when"
@@ -37,6 +38,7 @@ func (b *set) jobsTree() tree.Tree {
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
 			Format013: env.Format013,
+			Files:     b.volumeFiles(env),
 			Registry:  jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
 			Member: func(id dc.NodeID) (job.Member, bool) {
@@ -59,12 +61,23 @@ func (b *set) jobsTree() tree.Tree {
 			Dirs: map[string]synth.Dir{"jobs": dir}, Kinds: []replica.Kind{kind}, Guard: service.Guard(),
 			CheckFence: func(ctx context.Context, f dc.Fence) error {
 				if id, task, ok := work.ParseLockName(f.Lock); ok {
-					return b.jobs.RunsUnder(ctx, id, task, f.Token)
+					return b.jobs.RunsUnder(dc.WithPrincipal(ctx, dc.System(env.Node)), id, task, f.Token)
 				}
 				return b.locks.HeldUnder(ctx, f)
 			},
 		}, err
 	}}
+}
+
+func (b *set) volumeFiles(env *tree.Env) job.Files {
+	return job.Files{
+		Resolve: func(ctx context.Context, s work.Source) (*work.Volume, error) {
+			who, _ := dc.PrincipalOf(ctx)
+			who.Node = env.Node
+			return b.files.Volume(dc.WithPrincipal(ctx, who), s)
+		},
+		RaiseFences: func(ctx context.Context, f []dc.Fence) error { return data.RaiseFences(ctx, b.data, f) },
+	}
 }
 
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
@@ -73,6 +86,9 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 		reader, _ := dc.PrincipalOf(ctx) // the agent has put the job there
 		reader.Node = env.Node
 		return b.files.FS(dc.WithPrincipal(ctx, reader))
+	}
+	cfg.Volumes = func(ctx context.Context, t *driver.Task) ([]*work.Volume, error) {
+		return b.jobs.OpenVolumes(dc.WithPrincipal(ctx, dc.System(env.Node)), t.Attempt, t.Fence, t.Owner)
 	}
 	if !env.NoMount {
 		cfg.MountPoint, cfg.Lost = env.Mountpoint, b.dataFS.Lost
@@ -89,11 +105,18 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 }
 
 func guestOf(t *driver.Task) *synth.Guest {
-	return &synth.Guest{
+	g := &synth.Guest{
 		Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts, Via: t.Via,
 		RootID: t.RootID, Attempt: t.Attempt, Adopted: t.Adopted, Service: t.Spec.Kind.Endless(),
 		OutlivesLease: t.Spec.KeepDisconnected, Lease: t.Lease,
 	}
+	for _, v := range t.Volumes {
+		g.Volumes = append(g.Volumes, synth.Volume(v))
+	}
+	if t.Exclusive() {
+		g.Fence = work.TaskFence(t.Attempt.Job, t.Attempt.Task, t.Fence)
+	}
+	return g
 }
 
 // tasksTree runs tasks with the driver of the jobs tree. It starts after all other trees and stops before them: tasks

@@ -191,6 +191,9 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.expire(op.Expire)
 	case *command.DataCommand_TrashUse:
 		return o.trashUse(op.TrashUse)
+	case *command.DataCommand_RaiseFences:
+		o.raiseFences(op.RaiseFences.Fences)
+		return &command.DataResult{}, nil
 	case *command.DataCommand_Repair:
 		return o.repair(op.Repair)
 	case *command.DataCommand_Forget:

@@ -155,7 +155,11 @@ func (o *operation) takeRows(c *command.DataArrive) {
 		}
 	}
 	o.space().Seq = max(o.space().Seq, c.Seq)
-	for _, f := range c.Fences {
+	o.raiseFences(c.Fences)
+}
+
+func (o *operation) raiseFences(fences []*command.DataFence) {
+	for _, f := range fences {
 		o.tx.Fence(dc.Fence{Lock: f.Lock, Token: f.Token})
 	}
 }

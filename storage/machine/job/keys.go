@@ -26,6 +26,8 @@ const (
 	rowEvents   = 'E' // <job><number>: Events
 	rowNode     = 'N' // <node>: Node
 	rowRoom     = 'U' // <node>: JobsRoom
+	rowVolume   = 'X' // <inode>: Volume
+	rowBelow    = 'B' // <directory><inode>: that volume is below it
 )
 
 const pageTasks = 16

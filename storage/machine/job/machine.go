@@ -64,6 +64,8 @@ func (s *step) run(c *command.JobsCommand) error {
 		s.purge(op.Purge)
 	case *command.JobsCommand_Upgrade:
 		s.upgrade(op.Upgrade)
+	case *command.JobsCommand_Volumes:
+		return s.volumes(op.Volumes)
 	default:
 		panic(fmt.Sprintf("job: unknown command %T", c.Op))
 	}

@@ -1,0 +1,68 @@
+package ctl
+
+import (
+	"context"
+	"net/url"
+	"os"
+	"path"
+	"slices"
+	"strings"
+)
+
+func volumeCommands() []*Command {
+	return []*Command{
+		{
+			Noun: "volume", Verb: "ls", Short: "list exclusive volumes and the tasks that hold them",
+			Long: "A volume is held or free. For a free one, the job, task and node are those of its last holder. " +
+				"Root sees all volumes, and other users those of their own jobs.\n" +
+				"With plain tools: cat /dc/jobs/.dc/volumes",
+			Example: "dcctl volume ls",
+			Run:     listVolumes,
+		},
+		{
+			Noun: "volume", Verb: "rm", Args: "VOLUME...", Short: "remove volumes that no task holds from the list",
+			Long: "VOLUME is a name in the last column of `dcctl volume ls`. The files of an exclusive volume stay in " +
+				"/dc/data; remove them with rm.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
+			Example: "dcctl volume rm /dc/data/vol/db-0",
+			Run:     removeVolumes,
+		},
+	}
+}
+
+func listVolumes(_ context.Context, env *Env, _ any, args []string) error {
+	if len(args) > 0 {
+		return usagef("volume ls takes no arguments")
+	}
+	t, err := env.readTable("jobs/.dc/volumes")
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(t.rows, func(a, b []string) int {
+		return strings.Compare(t.cell(a, "volume"), t.cell(b, "volume"))
+	})
+	return t.print(env.Stdout, env.JSON)
+}
+
+func removeVolumes(_ context.Context, env *Env, _ any, args []string) error {
+	if len(args) == 0 {
+		return usagef("name a volume; see `dcctl volume ls`")
+	}
+	ctl, err := env.inTree("jobs/.dc/volumes.ctl")
+	if err != nil {
+		return err
+	}
+	removed := &table{columns: []string{"removed"}}
+	for _, name := range args {
+		if listed, err := url.PathUnescape(name); err == nil {
+			name = listed
+		}
+		if err = os.WriteFile(ctl, []byte("rm "+url.PathEscape(path.Clean(name))+"\n"), 0); err != nil {
+			break
+		}
+		removed.rows = append(removed.rows, []string{name})
+	}
+	if env.JSON {
+		_ = removed.print(env.Stdout, true) // the error that matters is the removal's
+	}
+	return err
+}

@@ -1,0 +1,186 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/pathname"
+	"missingos/srv/dc/work"
+)
+
+const volumeMode = file.Dir | 0o755
+
+// Volume finds the source of a volume, or creates it. It checks the caller's rights on the path and on where it leads.
+func (f Files) Volume(ctx context.Context, s work.Source) (*work.Volume, error) {
+	if err := checkVolumeNames(pathname.Names(s.Path)); err != nil {
+		return nil, err
+	}
+	found, err := f.resolve(ctx, s.Path, true)
+	if errors.Is(err, dc.NotFound) {
+		if err = f.makeSource(ctx, s); err == nil {
+			found, err = f.resolve(ctx, s.Path, true)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(found.attrs) == 0 {
+		return nil, dc.Errorf(dc.Invalid, "", "", "it leads to %s itself", usualPath)
+	}
+	a := found.attrs[len(found.attrs)-1]
+	if !a.IsDir() && a.Mode&file.TypeMask != file.Regular {
+		return nil, dc.Errorf(dc.Invalid, "", "", "it is neither a directory nor a regular file")
+	}
+	if err := cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, 0), f.checkSource(ctx, s, found)); err != nil {
+		return nil, err
+	}
+	v := &work.Volume{Ino: uint64(a.Ino), Dir: a.IsDir(), Path: []byte(path.Join(usualPath, path.Join(found.names...)))}
+	for _, dir := range found.attrs[:len(found.attrs)-1] {
+		v.Above = append(v.Above, uint64(dir.Ino))
+	}
+	return v, nil
+}
+
+// checkVolumeNames refuses the names that mounts hide or treat specially.
+func checkVolumeNames(names []string) error {
+	i := slices.IndexFunc(names, func(name string) bool { return name == ".dc" || strings.HasPrefix(name, ".dc-") })
+	if i >= 0 {
+		return dc.Errorf(dc.Invalid, "", "", "the name %s is reserved", names[i])
+	}
+	return nil
+}
+
+// checkSource asks the policy and the job's mounts. The modes are checked at each use, but whoever holds an exclusive
+// volume keeps others from it, and so must be allowed to change all its entries.
+func (f Files) checkSource(ctx context.Context, s work.Source, found realPath) error {
+	a := found.attrs[len(found.attrs)-1]
+	want := file.AnyMode | file.MayRead
+	if !s.ReadOnly {
+		want |= file.MayWrite
+	}
+	if err := f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: want}); err != nil || !s.Exclusive {
+		return err
+	}
+	if who, _ := dc.PrincipalOf(ctx); a.Mode&unix.S_ISVTX != 0 && who.UID != 0 && who.UID != a.UID {
+		return dc.Errorf(dc.Denied, "", "", "only its owner may hold a sticky directory exclusively")
+	}
+	return cmp.Or(f.checkMode(ctx, a.Ino, fuse.W_OK), found.checkRoot(ctx, fuse.W_OK))
+}
+
+// checkRoot applies modes to a job that a task of root has submitted. The service lets uid 0 pass, but that task has no
+// capabilities. It must be able to search the directories above the path, and have the access last to its end.
+func (p realPath) checkRoot(ctx context.Context, last uint32) error {
+	who, _ := dc.PrincipalOf(ctx)
+	if who.UID != 0 || who.Via == nil || len(who.Via.Parents) == 0 {
+		return nil
+	}
+	for i, a := range p.attrs {
+		want, has := uint32(fuse.X_OK), a.Mode
+		if i == len(p.attrs)-1 {
+			want = last
+		}
+		switch {
+		case a.UID == 0:
+			has >>= 6
+		case a.ACL: // it may deny what the mode seems to allow
+			has = 0
+		case a.GID == who.GID || slices.Contains(who.Groups, a.GID):
+			has >>= 3
+		}
+		if has&want != want {
+			return dc.Errorf(dc.Denied, "", "", "a task of uid 0 may not use %s/%s", usualPath, path.Join(p.names[:i+1]...))
+		}
+	}
+	return nil
+}
+
+// makeSource creates a directory for the task's user. Another task may create it at the same time.
+func (f Files) makeSource(ctx context.Context, s work.Source) error {
+	dir, err := f.makeDirs(ctx, pathname.Dir(s.Path))
+	if err != nil {
+		return err
+	}
+	name, names := path.Base(s.Path), f.fs.cfg.Service
+	if who, _ := dc.PrincipalOf(ctx); who.UID == s.UID && who.GID == s.GID {
+		_, err = f.makeDir(ctx, dir, name)
+		return ignoreExists(err)
+	}
+	// It gets its name last, so that no failure leaves the source with the wrong owner.
+	temporary := ".volume-" + rand.Text()
+	if err := f.fs.permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+		return err
+	}
+	a, _, err := names.Make(ctx, file.Make{Dir: dir, Name: temporary, Mode: volumeMode, Exclusive: true})
+	if errors.Is(err, dc.Denied) { // the job may write only the source itself
+		temporary = name
+		a, err = f.makeDir(ctx, dir, name)
+	}
+	if err != nil {
+		return ignoreExists(err)
+	}
+	if _, err = names.SetAttr(ctx, a.Ino, file.SetAttr{UID: &s.UID, GID: &s.GID}); err == nil && temporary != name {
+		_, err = names.Rename(ctx, dir, temporary, dir, name, unix.RENAME_NOREPLACE)
+	}
+	if err != nil {
+		_, _ = names.Unlink(ctx, dir, temporary, true) // at worst an empty directory stays
+	}
+	return ignoreExists(err)
+}
+
+// makeDirs returns a directory in which the caller is going to create a name, and creates it first if need be.
+func (f Files) makeDirs(ctx context.Context, name string) (file.Ino, error) {
+	found, err := f.resolve(ctx, name, true)
+	if errors.Is(err, dc.NotFound) {
+		var above file.Ino
+		if above, err = f.makeDirs(ctx, pathname.Dir(name)); err == nil {
+			_, err = f.makeDir(ctx, above, path.Base(name))
+		}
+		if ignoreExists(err) == nil {
+			found, err = f.resolve(ctx, name, true)
+		}
+	}
+	if err != nil || len(found.attrs) == 0 {
+		return file.Root, err
+	}
+	return found.attrs[len(found.attrs)-1].Ino, cmp.Or(checkVolumeNames(found.names), found.checkRoot(ctx, fuse.W_OK|fuse.X_OK))
+}
+
+func (f Files) makeDir(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
+	if err := f.fs.permit(ctx, file.Access{Ino: dir, Name: name, Want: file.MayWrite}); err != nil {
+		return file.Attr{}, err
+	}
+	a, _, err := f.fs.cfg.Service.Make(ctx, file.Make{Dir: dir, Name: name, Mode: volumeMode, Exclusive: true})
+	return a, err
+}
+
+func ignoreExists(err error) error {
+	if errors.Is(err, dc.Exists) {
+		return nil
+	}
+	return err
+}
+
+// BeginTask names the first attempt of a task's connection. handedOver says that the daemon which has served it before
+// has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
+func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
+	f.Attempts.BeginTask(g, handedOver)
+	f.fence = g.Fence
+	opens, ok := f.cfg.Service.(interface{ Opened(file.Ino) })
+	for _, v := range g.Volumes {
+		if ok && !v.Dir {
+			opens.Opened(file.Ino(v.Ino))
+			f.volumeFiles = append(f.volumeFiles, file.Ino(v.Ino))
+		}
+	}
+}

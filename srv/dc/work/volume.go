@@ -1,0 +1,18 @@
+package work
+
+import "missingos/srv/dc"
+
+// A Source asks for the source of a volume.
+type Source struct {
+	Path                string // below /dc/data
+	ReadOnly, Exclusive bool
+	UID, GID            uint32 // of the directory that is created if Path is missing
+}
+
+// TaskFence is the condition that an attempt of a task still has its fencing token.
+func TaskFence(job uint64, task uint32, token uint64) dc.Fence {
+	return dc.Fence{Lock: LockName(job, task), Token: token}
+}
+
+// Revocation is the fence with which a group refuses the volume's holder, and no later attempt of its task.
+func (v *Volume) Revocation() dc.Fence { return TaskFence(v.Job, v.Task, v.Fence+1) }

@@ -1,0 +1,299 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/scheduler"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/job"
+)
+
+// Files is what volumes need of /dc/data (docs/design/volumes.md).
+type Files struct {
+	// Resolve finds or creates a source, as ctx's principal.
+	Resolve func(context.Context, work.Source) (*work.Volume, error)
+	// RaiseFences returns when every data group refuses the tokens below these.
+	RaiseFences func(context.Context, []dc.Fence) error
+}
+
+const (
+	// sweepVolumesEvery is how often the records of jobs that no longer exist are removed.
+	sweepVolumesEvery = 10 * time.Minute
+	// waitShownFor is how long why shows a wait. The task's node asks again long before.
+	waitShownFor = 15 * time.Second
+)
+
+// A volumeWait says why an attempt does not have its volumes yet.
+type volumeWait struct {
+	why string
+	at  time.Time
+}
+
+// A volumeRequest is what an attempt needs.
+type volumeRequest struct {
+	holder  *work.Volume // the fields that describe the attempt
+	who     dc.Principal
+	sources []work.Source
+}
+
+// OpenVolumes finds the volumes of an attempt, and makes it the holder of the exclusive ones. After a short wait it
+// returns dc.Again while another task holds one.
+func (s *Service) OpenVolumes(ctx context.Context, r *dcpb.JobsOpenVolumesRequest) (*dcpb.JobsVolumes, error) {
+	const op = "job.volumes"
+	t, node, err := s.agent(op, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	if s.cfg.Files.Resolve == nil {
+		return nil, dc.Errorf(dc.Unsupported, op, "", "the leader has no /dc/data")
+	}
+	var q *volumeRequest
+	if err := t.confirmed(ctx, func() (err error) { q, err = t.volumeRequestLocked(node, r); return err }); err != nil {
+		return nil, err
+	}
+	volumes, err := t.openVolumes(ctx, q)
+	if ctx.Err() != nil || errors.Is(err, dc.Unavailable) {
+		t.noteWait(q, "waits for /dc/data: every data group must answer before it gets its volumes")
+	}
+	if err != nil {
+		return nil, err
+	}
+	t.lock()
+	defer t.mu.Unlock()
+	delete(t.volumeWaits, r.Fence)
+	return &dcpb.JobsVolumes{Volumes: volumes}, nil
+}
+
+func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) (*volumeRequest, error) {
+	n, j := t.broker.Cell.Node(node), t.broker.Cell.Job(r.Job)
+	var task *work.Task
+	if j != nil && int(r.Task) < len(j.Tasks) {
+		task = j.Tasks[r.Task]
+	}
+	if !task.Active() || task.Fence != r.Fence || task.Node != node {
+		return nil, dc.Errorf(dc.Denied, "job.volumes", "", "the attempt is not on this node")
+	}
+	version, index := j.Versions[task.Version], j.Versions[task.Version].Index(r.Task)
+	if slow := j.Stages.BackupOf(r.Task); slow != 0 {
+		index = int(slow)
+	}
+	q := &volumeRequest{who: placed(version).Principal(), holder: &work.Volume{
+		Job: j.Id, Task: r.Task, Fence: r.Fence, JobName: j.Name, Uid: j.Owner.GetUid(), Node: n.Name,
+	}}
+	env := map[string]string{"DC_INDEX": strconv.Itoa(index), "DC_JOB": j.Name, "DC_NODE": n.Name}
+	for _, v := range version.Volumes {
+		if v.Source != "" {
+			q.sources = append(q.sources, work.Source{
+				Path: strings.TrimPrefix(v.SourceFor(env), jobspec.DataPath), ReadOnly: v.ReadOnly,
+				Exclusive: v.Exclusive, UID: r.User.GetUid(), GID: r.User.GetGid(),
+			})
+		}
+	}
+	return q, nil
+}
+
+func (t *term) openVolumes(ctx context.Context, q *volumeRequest) (all []*work.Volume, _ error) {
+	var exclusive, earlier []*work.Volume
+	for _, source := range q.sources {
+		v, err := t.cfg.Files.Resolve(dc.WithPrincipal(ctx, q.who), source)
+		if err != nil {
+			return nil, dc.Errorf(dc.KindOf(err), "", "", "volume %s%s: %w", jobspec.DataPath, source.Path, err)
+		}
+		h := q.holder
+		v.Job, v.Task, v.Fence, v.JobName, v.Uid, v.Node = h.Job, h.Task, h.Fence, h.JobName, h.Uid, h.Node
+		if all = append(all, v); !source.Exclusive {
+			continue
+		}
+		others, err := t.awaitFree(ctx, q, source, v)
+		if err != nil {
+			return nil, err
+		}
+		exclusive, earlier = append(exclusive, v), append(earlier, others...)
+	}
+	if len(exclusive) == 0 {
+		return all, nil
+	}
+	return all, t.transferVolumes(ctx, earlier, exclusive)
+}
+
+// awaitFree returns the records that overlap v, if none of them is held. Otherwise it waits briefly for news of the
+// holder, and returns dc.Again.
+func (t *term) awaitFree(
+	ctx context.Context, q *volumeRequest, source work.Source, v *work.Volume,
+) (others []*work.Volume, _ error) {
+	var holder *work.Volume
+	err := t.replica.View(ctx, func(rd storage.Reader) error {
+		others = job.Overlapping(rd, v)
+		if i := slices.IndexFunc(others, func(o *work.Volume) bool { return job.Held(rd, o) }); i >= 0 {
+			holder = others[i]
+		}
+		return nil
+	})
+	if err != nil || holder == nil {
+		return others, err
+	}
+	who, what := "a task of another job", "it"
+	if holder.Job == v.Job || t.cfg.Auth.Rules().Decide(q.who, dc.VerbRead, pathOf(holder.JobName), false).Allow {
+		who = describeHolder(holder)
+	}
+	if slices.Contains(v.Above, holder.Ino) {
+		what = "a directory above it"
+	} else if holder.Ino != v.Ino {
+		what = "a part of it"
+	}
+	why := fmt.Sprintf("waits for the exclusive volume %s%s: %s holds %s", jobspec.DataPath, source.Path, who, what)
+	t.noteWait(q, why)
+	t.lock()
+	news := t.jobNews.of(holder.Job)
+	t.mu.Unlock()
+	t.await(ctx, news, holdFor/2)
+	return nil, dc.Errorf(dc.Again, "job.volumes", "", "the task %s", why)
+}
+
+func describeHolder(v *work.Volume) string {
+	return fmt.Sprintf("task %d of job %s on %s", v.Task, v.JobName, v.Node)
+}
+
+// transferVolumes fences earlier holders, which must have left their nodes, and then replaces their records.
+func (t *term) transferVolumes(ctx context.Context, earlier, take []*work.Volume) error {
+	ctx = replica.Freeing(dc.WithPrincipal(ctx, dc.System(0)))
+	propose := func(c *command.JobsVolumes) error {
+		_, err := t.do(ctx, t.replica.NewID(), &command.JobsCommand{Op: &command.JobsCommand_Volumes{Volumes: c}})
+		return err
+	}
+	for some := range slices.Chunk(earlier, dc.MaxScanPage) {
+		var fences []dc.Fence
+		c := &command.JobsVolumes{}
+		for _, v := range some {
+			fences, c.Fenced = append(fences, v.Revocation()), append(c.Fenced, &work.Volume{Ino: v.Ino, Fence: v.Fence})
+		}
+		if err := t.cfg.Files.RaiseFences(ctx, fences); err != nil {
+			return dc.Errorf(dc.Unavailable, "job.volumes", "", "fence the last holder: %v", err)
+		}
+		if err := propose(c); err != nil {
+			return err
+		}
+	}
+	if len(take) == 0 {
+		return nil
+	}
+	return propose(&command.JobsVolumes{Take: take})
+}
+
+func (t *term) noteWait(q *volumeRequest, why string) {
+	t.lock()
+	defer t.mu.Unlock()
+	t.volumeWaits[q.holder.Fence] = volumeWait{why, time.Now()}
+}
+
+// volumeWaitsLocked returns the lines of why for the tasks of a job that wait for volumes.
+func (t *term) volumeWaitsLocked(j *scheduler.Job) (lines []string) {
+	for _, task := range j.Tasks {
+		w, waits := t.volumeWaits[task.GetFence()]
+		if waits && task.State == work.Task_PLACED && time.Since(w.at) < waitShownFor && len(lines) < dc.MaxScanPage {
+			lines = append(lines, fmt.Sprintf("task %d: %s", task.Index, w.why))
+		}
+	}
+	return lines
+}
+
+// Volumes returns a page of the exclusive volumes that the caller may see, from an inode on.
+func (s *Service) Volumes(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVolumes, error) {
+	list := &dcpb.JobsVolumes{}
+	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		for v := range job.Volumes(rd, q.From) {
+			if s.cfg.admitVolume(p, dc.VerbRead, v) != nil {
+				continue
+			}
+			v.Held, v.Above = job.Held(rd, v), nil
+			if list.Volumes = append(list.Volumes, v); len(list.Volumes) == volumesPage {
+				break
+			}
+		}
+		return nil
+	})
+}
+
+// volumesPage keeps a reply small although each path may have dc.MaxPathBytes.
+const volumesPage = 128
+
+// admitVolume treats a record like the spec of its job, of which its path is a part.
+func (c *Config) admitVolume(p dc.Principal, verb dc.Verb, v *work.Volume) error {
+	if p.UID != v.Uid && (!privileged(p) || via(p).Worker) {
+		return dc.Errorf(dc.Denied, "", "", "the volume belongs to user %d", v.Uid)
+	}
+	if !c.Auth.Rules().Decide(p, verb, pathOf(v.JobName, "spec"), false).Allow {
+		return dc.Errorf(dc.Denied, "", "", "the policy denies it for job %s", v.JobName)
+	}
+	return nil
+}
+
+// RemoveVolume fences the last holder of an exclusive volume and removes its record.
+func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequest) (*dcpb.JobsText, error) {
+	const op = "volume.rm"
+	t, p, err := s.admit(op, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	var found []*work.Volume // several, if directories were replaced
+	err = t.replica.View(ctx, func(rd storage.Reader) error {
+		for v := range job.Volumes(rd, 0) {
+			if string(v.Path) != string(r.Path) || s.cfg.admitVolume(p, dc.VerbRead, v) != nil {
+				continue
+			}
+			if err := s.cfg.admitVolume(p, dc.VerbWrite, v); err != nil {
+				return err
+			}
+			if found = append(found, v); job.Held(rd, v) {
+				return dc.Errorf(dc.Busy, op, string(r.Path), "%s holds it; stop that job first", describeHolder(v))
+			}
+		}
+		if len(found) == 0 {
+			return dc.Errorf(dc.NotFound, op, string(r.Path), "there is no such volume; see dcctl volume ls")
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &dcpb.JobsText{}, t.transferVolumes(ctx, found, nil)
+}
+
+// sweepVolumes removes the records of jobs that have been purged, and forgets old waits.
+func (t *term) sweepVolumes(ctx context.Context) {
+	for t.await(ctx, nil, sweepVolumesEvery); ctx.Err() == nil; t.await(ctx, nil, sweepVolumesEvery) {
+		t.lock()
+		maps.DeleteFunc(t.volumeWaits, func(_ uint64, w volumeWait) bool { return time.Since(w.at) > waitShownFor })
+		t.mu.Unlock()
+		var unused []*work.Volume
+		err := t.replica.View(ctx, func(rd storage.Reader) error {
+			for v := range job.Volumes(rd, 0) {
+				if job.ByID(rd, v.Job) == nil {
+					unused = append(unused, v)
+				}
+			}
+			return nil
+		})
+		if err == nil {
+			bounded, cancel := context.WithTimeout(ctx, sweepVolumesEvery)
+			err = t.transferVolumes(bounded, unused, nil)
+			cancel()
+		}
+		if err != nil && ctx.Err() == nil {
+			t.cfg.Log.Warn("cannot remove the records of unused volumes yet", "err", err)
+		}
+	}
+}
