@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"missingos/tests/need"
 )
 
 var (
@@ -34,6 +36,18 @@ func TestGuides(t *testing.T) {
 			followGuide(t, up(t, 20*time.Second), filepath.Join("../..", page))
 		})
 	}
+}
+
+func TestPostgreSQLGuide(t *testing.T) {
+	if testing.Short() || os.Geteuid() != 0 {
+		t.Skip("runs real daemons, and needs root")
+	}
+	need.Program(t, "psql", "pg_isready", "pg_ctlcluster")
+	if sandbox, err := condition("sandbox"); err != nil || !sandbox {
+		t.Skip("volumes need sandboxes", err)
+	}
+	t.Parallel()
+	followGuide(t, up(t, time.Minute), "../../docs/postgresql.md")
 }
 
 func followGuide(t *testing.T, c *cluster, page string) {
@@ -62,9 +76,11 @@ func followGuide(t *testing.T, c *cluster, page string) {
 	cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.Bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
 		"DC_DIR="+c.Dir, "DC_MOUNT="+c.Mount(1), "DC_ROOT="+c.Mount(1))
-	if out, err := cmd.CombinedOutput(); err != nil {
+	out, err := cmd.CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, out, c.Logs())
 	}
+	t.Logf("standard error:\n%s", out)
 	for i, step := range steps {
 		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i, ".out")))
 		if err != nil {
