@@ -130,7 +130,7 @@ func (w *world) start() []workload {
 	if w.has(queues) {
 		all = append(all, startQueue(w))
 	}
-	return all
+	return append(all, startVolume(w))
 }
 
 // note adds a line to the history of a subject.

@@ -10,7 +10,8 @@ import (
 	"missingos/tests/internal/daemons"
 )
 
-// A feature is something that a run may or may not use. Files, rows, appends and modes are in every run.
+// A feature is something that a run may or may not use. Files, rows, appends, modes and an exclusive
+// volume are in every run.
 type feature string
 
 const (
