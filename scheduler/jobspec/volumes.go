@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -36,7 +35,11 @@ var reservedTargets = []string{"/dc", "/dev", "/proc", "/sys", "/run/secrets", "
 
 // SourceFor returns the source of the task that has these DC_ variables.
 func (v Volume) SourceFor(env map[string]string) string {
-	return os.Expand(v.Source, func(name string) string { return env[name] })
+	var pairs []string
+	for _, name := range sourceVariables {
+		pairs = append(pairs, "$"+name, env[name], "${"+name+"}", env[name])
+	}
+	return strings.NewReplacer(pairs...).Replace(v.Source)
 }
 
 // Overlap tells whether two clean paths are the same, or one is inside the other.
