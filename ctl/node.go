@@ -22,7 +22,8 @@ func nodeCommands() []*Command {
 		emptyCommand("drain", "move a node's tasks, leaderships and replicas to other nodes",
 			"Leaderships move at once. Replicas move one by one, as long as other nodes can take them, and tasks "+
 				"move as their jobs allow. Blocks of /dc/data are copied to other nodes before they are deleted; "+
-				"`dcctl data status` shows the progress.\nThe command shows what is left and returns when the node "+
+				"`dcctl data status` shows the progress. Local volumes cannot move: the drain waits until "+
+				"`dcctl volume rm` has removed them.\nThe command shows what is left and returns when the node "+
 				"is empty. Interrupting it does not stop the drain; `dcctl node undrain` does.",
 			&dcpb.AdminDrainRequest{Drain: true}),
 		{
@@ -122,11 +123,16 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 				return nil
 			case !n.Drain:
 				return fmt.Errorf("node %s: the drain was cancelled", name)
-			case n.Replicas == 0 && n.Leaders == 0 && n.Blocks == 0 && !decommission && !groupsOn(st, n.Id):
+			case n.Replicas == 0 && n.Leaders == 0 && n.Blocks == 0 && n.LocalVolumes == 0 && !decommission &&
+				!groupsOn(st, n.Id):
 				return nil
 			}
 			left = n.Waits
 			now := fmt.Sprintf("%s: leads %d groups, %d replicas, %d blocks left", n.Name, n.Leaders, n.Replicas, n.Blocks)
+			if n.LocalVolumes > 0 {
+				now += fmt.Sprintf("; %d local volumes cannot move: see `dcctl volume ls` and `dcctl volume rm`",
+					n.LocalVolumes)
+			}
 			if now != told {
 				fmt.Fprintln(env.Stderr, "dcctl:", now)
 				told = now

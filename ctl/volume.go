@@ -12,18 +12,20 @@ import (
 func volumeCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "volume", Verb: "ls", Short: "list exclusive volumes and the tasks that hold them",
+			Noun: "volume", Verb: "ls", Short: "list exclusive and local volumes and the tasks that hold them",
 			Long: "A volume is held or free. For a free one, the job, task and node are those of its last holder. " +
+				"A local one can also be removing, until its node has deleted it, or lost, if its node was removed. " +
 				"Root sees all volumes, and other users those of their own jobs.\n" +
 				"With plain tools: cat /dc/jobs/.dc/volumes",
 			Example: "dcctl volume ls",
 			Run:     listVolumes,
 		},
 		{
-			Noun: "volume", Verb: "rm", Args: "VOLUME...", Short: "remove volumes that no task holds from the list",
+			Noun: "volume", Verb: "rm", Args: "VOLUME...", Short: "remove volumes that no task holds",
 			Long: "VOLUME is a name in the last column of `dcctl volume ls`. The files of an exclusive volume stay in " +
-				"/dc/data; remove them with rm.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
-			Example: "dcctl volume rm /dc/data/vol/db-0",
+				"/dc/data; remove them with rm. The files of a local volume are deleted, and its task may then " +
+				"start on any node.\nWith plain tools: echo rm VOLUME > /dc/jobs/.dc/volumes.ctl",
+			Example: "dcctl volume rm /dc/data/vol/db-0\ndcctl volume rm web/0/cache",
 			Run:     removeVolumes,
 		},
 	}

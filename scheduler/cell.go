@@ -24,6 +24,7 @@ type Cell struct {
 	total  work.Amount // of live nodes
 	jobs   map[uint64]*Job
 	users  map[uint32]*user
+	locals map[work.LocalKey]*work.LocalVolume
 	bands  [leaving + 1]int // tasks, by band
 }
 
@@ -32,6 +33,7 @@ type Node struct {
 	*work.Node
 	Revision    uint64 // when its orders last changed
 	Allocations []Allocation
+	Locals      map[uint64]*work.LocalVolume // by id
 
 	at          int
 	lent, slack work.Amount
@@ -106,7 +108,10 @@ type News struct {
 
 // NewCell makes an empty one.
 func NewCell() *Cell {
-	return &Cell{byID: map[uint64]*Node{}, jobs: map[uint64]*Job{}, users: map[uint32]*user{}, labels: newLabels()}
+	return &Cell{
+		byID: map[uint64]*Node{}, jobs: map[uint64]*Job{}, users: map[uint32]*user{}, labels: newLabels(),
+		locals: map[work.LocalKey]*work.LocalVolume{},
+	}
 }
 
 // Job finds a live job; nil if there is none.
@@ -136,6 +141,9 @@ func (c *Cell) Update(change *work.Change, news *News) {
 	}
 	for _, n := range change.Nodes {
 		c.setNode(n, news)
+	}
+	for _, v := range change.Locals {
+		c.setLocal(v, news)
 	}
 	for _, j := range change.Jobs {
 		c.setJob(j, news)

@@ -24,7 +24,7 @@ func (j *Job) moving() bool { return j.Kind == work.Job_SERVICE && j.movers > 0 
 func (r *round) keepPromises(d *demand) {
 	asks := map[*Version]*ask{}
 	for _, t := range d.job.Tasks {
-		if t.Active() && t.Cause == work.Task_MOVED {
+		if t.Active() && t.Cause == work.Task_MOVED && !r.pinned(d.job, t) {
 			r.promise(d, asks, t)
 		}
 	}

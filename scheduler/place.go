@@ -102,7 +102,10 @@ func (r *round) serve(d *demand, most int) {
 	if served < n && !slices.Contains(d.wait.Room, a.Version) {
 		d.wait.Room = append(d.wait.Room, a.Version)
 	}
-	noRoom := served < n && !a.Job.Kind.PerNode()
+	if served < n && a.hasLocal() {
+		d.wait.Fleet = true // also for the removal of a volume
+	}
+	noRoom := served < n && !a.Job.Kind.PerNode() && !a.hasLocal()
 	if noRoom && !a.Distinct && !a.Together {
 		r.full[a.Class] = true
 	}
@@ -135,7 +138,7 @@ func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 	var claims []Claim
 	for _, index := range tasks {
 		n := r.find(a, index)
-		if n == nil && a.Job.Kind.PerNode() {
+		if n == nil && (a.Job.Kind.PerNode() || a.hasLocal()) {
 			continue
 		} else if n == nil {
 			break
@@ -175,6 +178,9 @@ func (r *round) reserve(a *ask, n *Node) {
 
 // find gives a node that has room for a task, or will have when tasks there have ended; nil if there is none.
 func (r *round) find(a *ask, index uint32) *Node {
+	if pins := r.pins(a.Version, index); len(pins) > 0 {
+		return r.findPinned(a, pins)
+	}
 	claim := a.claims[index]
 	if claim != nil && (a.Preemptible || !r.obtains(a, claim, 0)) {
 		claim = nil

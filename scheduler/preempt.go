@@ -143,6 +143,11 @@ func (r *round) preempt(a *ask, index uint32) *Node {
 	default:
 		d = r.leastDamage(a)
 	}
+	return r.inflict(a, d)
+}
+
+// inflict evicts the victims of a damage, and returns its node; nil without a damage.
+func (r *round) inflict(a *ask, d *damage) *Node {
 	if d == nil {
 		return nil
 	}

@@ -85,7 +85,7 @@ func (r *round) reconcile(j *Job) *demand {
 func (r *round) reconcileHeld(d *demand) {
 	j := d.job
 	for _, t := range j.Tasks {
-		if j.Kind == work.Job_SERVICE && r.stays(t) && r.byID[t.Node].Draining && !r.closed() {
+		if j.Kind == work.Job_SERVICE && r.stays(t) && r.byID[t.Node].Draining && !r.closed() && !r.pinned(j, t) {
 			r.evict(j, t, work.Task_MOVED, drained)
 		}
 	}
@@ -165,7 +165,7 @@ func (r *round) trim(d *demand) {
 		case j.Kind.Endless():
 		case t.Version != j.Effective:
 			r.evict(j, t, work.Task_UPDATED, replaced(j))
-		case j.Kind == work.Job_BATCH && r.byID[t.Node].Draining:
+		case j.Kind == work.Job_BATCH && r.byID[t.Node].Draining && !r.keepsPinned(d, t):
 			r.evict(j, t, work.Task_MOVED, drained)
 		}
 	}

@@ -67,7 +67,7 @@ func (r *round) survey(d *demand) (s survey) {
 		switch {
 		case stays && t.Version != version && j.Update != work.Job_HALTED:
 			s.outdated = append(s.outdated, t)
-		case stays && r.byID[t.Node].Draining:
+		case stays && r.byID[t.Node].Draining && !r.keepsPinned(d, t):
 			s.draining = append(s.draining, t)
 		}
 		well := stays && t.ReadyMs != 0

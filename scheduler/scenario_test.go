@@ -17,6 +17,7 @@ import (
 	"missingos/scheduler"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
+	"missingos/storage/command"
 	"missingos/tests/sim/cell"
 )
 
@@ -133,6 +134,8 @@ func (s *stage) do(command string) {
 		s.Report(map[string]work.Outcome_What{"succeed": work.Outcome_SUCCEEDED, "fail": work.Outcome_FAILED}[w[0]], w[0] == "ready", func(a scheduler.Allocation) bool {
 			return a.Version.Job.Name == w[1] && (len(w) == 2 || slices.Contains(w[2:], fmt.Sprint(a.Index)))
 		})
+	case "pin", "unpin":
+		err = s.local(w[1], w[0] == "pin")
 	case "hold":
 		s.Hold(s.Cell.Job(s.Named(w[1]).Id), strings.Join(w[2:], " "))
 	case "obey":
@@ -154,6 +157,35 @@ func (s *stage) do(command string) {
 	if err != nil {
 		s.say(err.Error())
 	}
+}
+
+// local makes the local volumes of a job's tasks where those are, or removes them.
+func (s *stage) local(name string, pin bool) (err error) {
+	var all []*work.LocalVolume
+	for v := range s.Cell.Locals() {
+		if !pin && v.JobName == name {
+			v = proto.CloneOf(v)
+			v.State, all = work.LocalVolume_REMOVED, append(all, v)
+		}
+	}
+	j := s.Cell.Job(s.Named(name).Id)
+	for _, t := range j.Tasks {
+		for _, key := range j.Versions[t.Version].LocalKeys(t.Index) {
+			if pin {
+				all = append(all, &work.LocalVolume{
+					JobName: name, Index: key.Index, Name: key.Name, Node: t.Node,
+					Job: j.Id, Task: t.Index, Fence: t.Fence,
+				})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b *work.LocalVolume) int { return int(b.Index) - int(a.Index) })
+	for _, v := range all {
+		if _, failed := s.Do(&command.JobsCommand{Op: &command.JobsCommand_Local{Local: v}}); failed != nil {
+			err = failed
+		}
+	}
+	return err
 }
 
 func number(word string) uint64 { return must(strconv.ParseUint(word, 10, 32)) }

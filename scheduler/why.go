@@ -60,6 +60,9 @@ func (r *round) explain(d *demand) (lines []string) {
 		case allowed == 0 || a.Together && allowed < len(a.tasks):
 			why = fmt.Sprintf("over the quota of user %d, who has %s %s of %s in use", j.Owner.GetUid(), by, by.Format(j.user.used[by]), by.Format(j.user.quota[by]))
 		default:
+			if lines = append(lines, r.explainPinned(a)...); len(a.tasks) == 0 {
+				continue
+			}
 			why = r.lack(a)
 		}
 		lines = append(lines, ranges(a.tasks)+": "+why)
@@ -187,7 +190,9 @@ func ranges(tasks []uint32) string {
 // Rehearse tells in lines where the tasks of a new job would be placed now, whom they would preempt, and why the others would wait.
 func Rehearse(c *Cell, owner *work.Owner, spec *work.Version, nowMs int64) (lines []string) {
 	j := &Job{Job: &work.Job{Owner: owner, Version: 1, Effective: 1, Stable: 1}, user: c.user(owner.Uid)}
-	v := newVersion(j, &work.Version{Number: 1, Spec: spec.Spec, Near: spec.Near, Sbatch: spec.Sbatch, ByRoot: spec.ByRoot})
+	v := newVersion(j, &work.Version{
+		Number: 1, Spec: spec.Spec, Near: spec.Near, Sbatch: spec.Sbatch, ByRoot: spec.ByRoot,
+	})
 	j.Versions, j.Name, j.Count = map[uint32]*Version{1: v}, v.Name, uint32(v.Count)
 	if v.Kind != work.Job_CRON {
 		j.Kind = v.Kind

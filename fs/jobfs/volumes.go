@@ -18,7 +18,11 @@ var escapeName = strings.NewReplacer("%", "%25", "\n", "%0A")
 // volumes is /dc/jobs/.dc/volumes.
 func (r *room) volumes() func(context.Context) ([]byte, error) {
 	var from uint64
-	return func(ctx context.Context) (text []byte, _ error) {
+	local := r.localVolumes()
+	return func(ctx context.Context) (text []byte, err error) {
+		if text, err = local(ctx); len(text) > 0 || err != nil {
+			return text, err
+		}
 		page, err := r.jobs.Volumes(ctx, from)
 		for _, v := range page {
 			state := "free"
@@ -26,6 +30,18 @@ func (r *room) volumes() func(context.Context) ([]byte, error) {
 				state = "held"
 			}
 			text = fmt.Appendln(text, "exclusive", state, v.JobName, v.Task, v.Node, escapeName.Replace(string(v.Path)))
+		}
+		return text, err
+	}
+}
+
+func (r *room) localVolumes() func(context.Context) ([]byte, error) {
+	var from uint64
+	return func(ctx context.Context) (text []byte, _ error) {
+		viewer, _ := dc.PrincipalOf(ctx)
+		page, err := r.jobs.LocalVolumes(ctx, from)
+		for _, v := range page {
+			from, text = v.Id+1, fmt.Appendln(text, "local", v.Status, v.JobName, v.Task, v.NodeName, v.Label(viewer.UID))
 		}
 		return text, err
 	}

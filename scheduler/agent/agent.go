@@ -65,6 +65,7 @@ type Agent struct {
 	cfg      Config
 	starting chan struct{} // a token for each task being started
 	news     chan struct{} // holds a token when there are outcomes
+	removals chan struct{} // likewise when there may be local volumes to delete
 	stop     context.CancelFunc
 	workers  sync.WaitGroup
 	node     atomic.Pointer[work.Node] // as registered
@@ -80,7 +81,9 @@ type Agent struct {
 	mu       sync.Mutex
 	tasks    map[string]*task // what the orders name, and what still runs
 	held     map[numbered]bool
-	outcomes []*work.Outcome // to be reported, in order
+	outcomes []*work.Outcome     // to be reported, in order
+	removed  []*work.LocalVolume // to be deleted
+	deleted  []uint64            // the ids of those that have been
 }
 
 // Start takes over what an earlier daemon has left running, and keeps the node at work until Close.
@@ -93,6 +96,7 @@ func Start(cfg Config) *Agent {
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(0))) // the client adds the node
 	a := &Agent{cfg: cfg, starting: make(chan struct{}, maxStarting), news: make(chan struct{}, 1), stop: stop, tasks: map[string]*task{}, held: map[numbered]bool{}}
+	a.removals = make(chan struct{}, 1)
 	for _, p := range cfg.Runner.Recover() {
 		t := a.add(p.Task().Attempt, p.Task().Fence)
 		t.process = p
@@ -100,7 +104,7 @@ func Start(cfg Config) *Agent {
 		a.hold(p.Task(), true)
 		a.workers.Go(func() { t.run(ctx) })
 	}
-	for _, loop := range []func(context.Context){a.follow, a.report, a.prune} {
+	for _, loop := range []func(context.Context){a.follow, a.report, a.prune, a.deleteVolumes} {
 		a.workers.Go(func() { loop(ctx) })
 	}
 	return a
@@ -217,7 +221,9 @@ func (a *Agent) beat(ctx context.Context, patient bool) error {
 	if !patient {
 		wait = 0
 	}
-	orders, deadline, err := a.sync(ctx, &work.Heartbeat{Epoch: a.epoch, Seen: a.seen, WaitMs: wait.Milliseconds(), Slack: slack.Slice()})
+	orders, deadline, err := a.sync(ctx, &work.Heartbeat{
+		Epoch: a.epoch, Seen: a.seen, WaitMs: wait.Milliseconds(), Slack: slack.Slice(), Deleted: a.deletedVolumes(),
+	})
 	if err == nil {
 		a.obey(ctx, orders, deadline)
 		a.informed.Store(true)
@@ -248,7 +254,9 @@ func attempt(as *work.Assignment, al *work.Allocation) *work.Attempt {
 
 // obey passes orders on: what is new starts, what is not named any more is killed.
 func (a *Agent) obey(ctx context.Context, orders *work.Orders, deadline time.Duration) {
-	a.seen = orders.Revision
+	if a.seen = orders.Revision; !orders.Same {
+		a.noteRemoved(orders.Removed)
+	}
 	named := map[*task]bool{}
 	for _, as := range orders.Assignments {
 		for _, al := range as.Allocations {

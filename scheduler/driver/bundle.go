@@ -83,7 +83,8 @@ func (p *Process) bundle(ctx context.Context) error {
 
 func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }
 
-// becomeUser makes the task that of its spec's user or else of the image's User, also in /dc. Only root may act as another user.
+// becomeUser makes the task that of its spec's user or else of the image's User, also in /dc. Only root may
+// act as another user.
 func (p *Process) becomeUser(img *image.Image) error {
 	named := p.Task().Spec.User
 	if named == "" && img.Config.User == "" || named != "" && !p.Task().ByRoot {

@@ -48,6 +48,8 @@ type Config struct {
 	Data func(ctx context.Context, owner *work.Owner) fs.FS
 	// Volumes finds the volumes of a task that are in /dc/data, and blocks until it may use them. Optional.
 	Volumes func(context.Context, *Task) ([]*work.Volume, error)
+	// LocalVolumes pins the local volumes of a task to this node, and with made records that they exist. Optional.
+	LocalVolumes func(ctx context.Context, t *Task, made bool) ([]*work.LocalVolume, error)
 	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
 	Cgroup string
 	// NoSandbox runs tasks as an ordinary user's daemon does.

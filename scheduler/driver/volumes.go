@@ -27,6 +27,9 @@ func (t *Task) Exclusive() bool {
 // openVolumes tells the shim what to mount. It blocks while another task holds an exclusive volume. The task's user
 // must be known by now.
 func (p *Process) openVolumes(ctx context.Context) error {
+	if err := p.openLocalVolumes(ctx); err != nil {
+		return err
+	}
 	t := p.Task()
 	wanted := slices.DeleteFunc(slices.Clone(t.Spec.Volumes), func(v jobspec.Volume) bool { return v.Source == "" })
 	if len(wanted) == 0 {

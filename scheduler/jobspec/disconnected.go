@@ -21,8 +21,8 @@ func (p *parser) checkDisconnected() error {
 	}
 	for _, v := range p.spec.Volumes {
 		if v.Exclusive {
-			return refuse(where, "disconnected: with keep a task may run twice, so it cannot have the exclusive volume %.80s",
-				v.Target)
+			return refuse(where,
+				"disconnected: with keep a task may run twice, so it cannot have the exclusive volume %.80s", v.Target)
 		}
 	}
 	return nil

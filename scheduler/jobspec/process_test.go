@@ -40,21 +40,23 @@ func TestUserArgsStopSignalAndDisconnected(t *testing.T) {
 		}
 	}
 	for text, says := range map[string]string{
-		image + "user: ''":             "user: \"\" is not a name",
-		image + "user: 'a:'":           "is not a name",
-		image + "user: a:b:c":          "is not a name",
-		image + "user: -1":             "is not a name",
-		image + "user: 100-200":        "not a range",
-		image + "user: 4294967295":     "is above",
-		image + "user: 1:2000000000":   "reserved",
-		image + "args: \"'\"":          "args: a quote is not closed",
-		image + "args: [[a]]":          "args: want a single value",
-		"command: echo\nargs: [a]":     "args: the command is one line",
-		image + "stop-signal: 0":       "stop-signal: \"0\" is not a signal",
-		image + "stop-signal: 65":      "is not a signal",
-		image + "stop-signal: STOP":    "only suspend",
-		image + "disconnected: stay":   "neither kill nor keep",
-		image + "disconnected: keep":   "only for the types service",
+		image + "user: ''":           "user: \"\" is not a name",
+		image + "user: 'a:'":         "is not a name",
+		image + "user: a:b:c":        "is not a name",
+		image + "user: -1":           "is not a name",
+		image + "user: 100-200":      "not a range",
+		image + "user: 4294967295":   "is above",
+		image + "user: 1:2000000000": "reserved",
+		image + "args: \"'\"":        "args: a quote is not closed",
+		image + "args: [[a]]":        "args: want a single value",
+		"command: echo\nargs: [a]":   "args: the command is one line",
+		image + "stop-signal: 0":     "stop-signal: \"0\" is not a signal",
+		image + "stop-signal: 65":    "is not a signal",
+		image + "stop-signal: STOP":  "only suspend",
+		image + "disconnected: stay": "neither kill nor keep",
+		image + "disconnected: keep": "only for the types service",
+		shebang + "#dc type=service disconnected=keep volumes=/v=/dc/data/v:exclusive": "the exclusive volume /v",
+
 		"{type: mapreduce, args: [a]}": "cannot have args",
 	} {
 		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {

@@ -242,9 +242,9 @@ func (p *parser) checkVolumes() error {
 	}
 	for _, v := range p.spec.Volumes {
 		switch {
-		case v.Local != "":
-			p.object(p.seen["volumes"], "volumes: %.80s: local is not supported yet", v.Target)
-		case !p.spec.mountsAllow(v):
+		case v.Local != "" && p.spec.MapReduce.Enabled:
+			return refuse(p.seen["volumes"], "volumes: %.80s: mapreduce cannot have local volumes", v.Target)
+		case v.Local == "" && !p.spec.mountsAllow(v):
 			return refuse(p.seen["volumes"], "volumes: %.80s: the source is outside the job's mounts, or read-only "+
 				"in them; add it to mounts", v.Target)
 		}

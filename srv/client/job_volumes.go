@@ -19,12 +19,29 @@ func (j *Jobs) OpenVolumes(
 	request := func(h *dcpb.Header) *dcpb.JobsOpenVolumesRequest {
 		return &dcpb.JobsOpenVolumesRequest{Header: h, Job: a.Job, Task: a.Task, Fence: fence, User: user}
 	}
+	r, err := j.openVolumes(ctx, request)
+	return r.GetVolumes(), err
+}
+
+// OpenLocalVolumes is [Jobs.OpenVolumes] for local volumes. It pins new ones to this node. made says that they exist.
+func (j *Jobs) OpenLocalVolumes(
+	ctx context.Context, a *work.Attempt, fence uint64, made bool,
+) ([]*work.LocalVolume, error) {
+	r, err := j.openVolumes(ctx, func(h *dcpb.Header) *dcpb.JobsOpenVolumesRequest {
+		return &dcpb.JobsOpenVolumesRequest{Header: h, Job: a.Job, Task: a.Task, Fence: fence, Local: true, Made: made}
+	})
+	return r.GetLocal(), err
+}
+
+func (j *Jobs) openVolumes(
+	ctx context.Context, request func(*dcpb.Header) *dcpb.JobsOpenVolumesRequest,
+) (*dcpb.JobsVolumes, error) {
 	for {
 		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		r, err := callJobs(once, j, j.c.Query, dcpb.JobsClient.OpenVolumes, request)
 		cancel()
 		if !errors.Is(err, dc.Again) && !retriable(err) || !retry.Sleep(ctx, retry.Around(firstBackoff)) {
-			return r.GetVolumes(), err
+			return r, err
 		}
 	}
 }
@@ -38,7 +55,17 @@ func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error)
 	return r.GetVolumes(), err
 }
 
-// RemoveVolume removes the record of an exclusive volume that no task holds. Its files stay.
+// LocalVolumes is [Jobs.Volumes] for local volumes, from an id on.
+func (j *Jobs) LocalVolumes(ctx context.Context, from uint64) ([]*work.LocalVolume, error) {
+	if j.c.cfg.Format013.Check() != nil {
+		return nil, nil
+	}
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{Name: "local", From: from})
+	return r.GetLocal(), err
+}
+
+// RemoveVolume removes a volume that no task holds. The files of an exclusive one stay, and those of a local one are
+// deleted.
 func (j *Jobs) RemoveVolume(ctx context.Context, path string) error {
 	if err := j.c.cfg.Format013.Check(); err != nil {
 		return err

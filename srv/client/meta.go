@@ -262,7 +262,7 @@ func (m *Meta) Heartbeat(ctx context.Context, req *dcpb.MetaHeartbeatRequest) (*
 			Header: h, FreeBytes: req.FreeBytes, TotalBytes: req.TotalBytes, Replicas: req.Replicas, Load: req.Load,
 			MemoryBytes: req.MemoryBytes, MemoryFreeBytes: req.MemoryFreeBytes, Cpus: req.Cpus, Full: req.Full, Blocks: req.Blocks,
 			Links: req.Links, UptimeMs: req.UptimeMs, Store: req.Store, Cursor: req.Cursor, Notices: req.Notices,
-			Certificate: req.Certificate, HasLogins: req.HasLogins,
+			Certificate: req.Certificate, HasLogins: req.HasLogins, LocalVolumes: req.LocalVolumes,
 		})
 		return err
 	})

@@ -257,13 +257,14 @@ type AdminNode struct {
 	SeenMs        int64                  `protobuf:"varint,9,opt,name=seen_ms,json=seenMs,proto3" json:"seen_ms,omitempty"` // cluster clock of the last heartbeat
 	Drain         bool                   `protobuf:"varint,10,opt,name=drain,proto3" json:"drain,omitempty"`
 	Decommission  bool                   `protobuf:"varint,11,opt,name=decommission,proto3" json:"decommission,omitempty"`
-	Replicas      uint32                 `protobuf:"varint,12,opt,name=replicas,proto3" json:"replicas,omitempty"` // on the node or meant to be
-	Leaders       uint32                 `protobuf:"varint,13,opt,name=leaders,proto3" json:"leaders,omitempty"`   // groups that it leads
-	Blocks        uint64                 `protobuf:"varint,14,opt,name=blocks,proto3" json:"blocks,omitempty"`     // of /dc/data that it stores
-	Waits         []string               `protobuf:"bytes,15,rep,name=waits,proto3" json:"waits,omitempty"`        // why a drain is not done: one text a group
-	Dead          bool                   `protobuf:"varint,16,opt,name=dead,proto3" json:"dead,omitempty"`         // silent for longer than the grace: what it holds is placed elsewhere
-	Notices       []string               `protobuf:"bytes,17,rep,name=notices,proto3" json:"notices,omitempty"`    // for the operator: the node was started from an old copy, or a second time
-	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`     // it holds no replica, block or key of the cluster
+	Replicas      uint32                 `protobuf:"varint,12,opt,name=replicas,proto3" json:"replicas,omitempty"`                             // on the node or meant to be
+	Leaders       uint32                 `protobuf:"varint,13,opt,name=leaders,proto3" json:"leaders,omitempty"`                               // groups that it leads
+	Blocks        uint64                 `protobuf:"varint,14,opt,name=blocks,proto3" json:"blocks,omitempty"`                                 // of /dc/data that it stores
+	Waits         []string               `protobuf:"bytes,15,rep,name=waits,proto3" json:"waits,omitempty"`                                    // why a drain is not done: one text a group
+	Dead          bool                   `protobuf:"varint,16,opt,name=dead,proto3" json:"dead,omitempty"`                                     // silent for longer than the grace: what it holds is placed elsewhere
+	Notices       []string               `protobuf:"bytes,17,rep,name=notices,proto3" json:"notices,omitempty"`                                // for the operator: the node was started from an old copy, or a second time
+	LocalVolumes  uint32                 `protobuf:"varint,18,opt,name=local_volumes,json=localVolumes,proto3" json:"local_volumes,omitempty"` // of tasks, on its disk
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                 // it holds no replica, block or key of the cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -415,6 +416,13 @@ func (x *AdminNode) GetNotices() []string {
 		return x.Notices
 	}
 	return nil
+}
+
+func (x *AdminNode) GetLocalVolumes() uint32 {
+	if x != nil {
+		return x.LocalVolumes
+	}
+	return 0
 }
 
 func (x *AdminNode) GetWorker() bool {
@@ -1698,7 +1706,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\tR\x05state\"\xa7\x04\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\"\xcc\x04\n" +
 	"\tAdminNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1719,7 +1727,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06blocks\x18\x0e \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05waits\x18\x0f \x03(\tR\x05waits\x12\x12\n" +
 	"\x04dead\x18\x10 \x01(\bR\x04dead\x12\x18\n" +
-	"\anotices\x18\x11 \x03(\tR\anotices\x12\x16\n" +
+	"\anotices\x18\x11 \x03(\tR\anotices\x12#\n" +
+	"\rlocal_volumes\x18\x12 \x01(\rR\flocalVolumes\x12\x16\n" +
 	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

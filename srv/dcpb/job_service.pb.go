@@ -1187,7 +1187,9 @@ type JobsOpenVolumesRequest struct {
 	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
 	Task          uint32                 `protobuf:"varint,3,opt,name=task,proto3" json:"task,omitempty"`
 	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
-	User          *work.Owner            `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"` // who the task runs as
+	User          *work.Owner            `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`    // who the task runs as
+	Local         bool                   `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"` // asks for the local volumes instead
+	Made          bool                   `protobuf:"varint,7,opt,name=made,proto3" json:"made,omitempty"`   // with local: they exist on the node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1257,9 +1259,24 @@ func (x *JobsOpenVolumesRequest) GetUser() *work.Owner {
 	return nil
 }
 
+func (x *JobsOpenVolumesRequest) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+func (x *JobsOpenVolumesRequest) GetMade() bool {
+	if x != nil {
+		return x.Made
+	}
+	return false
+}
+
 type JobsVolumes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volumes       []*work.Volume         `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Local         []*work.LocalVolume    `protobuf:"bytes,2,rep,name=local,proto3" json:"local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1297,6 +1314,13 @@ func (*JobsVolumes) Descriptor() ([]byte, []int) {
 func (x *JobsVolumes) GetVolumes() []*work.Volume {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+func (x *JobsVolumes) GetLocal() []*work.LocalVolume {
+	if x != nil {
+		return x.Local
 	}
 	return nil
 }
@@ -1432,15 +1456,18 @@ const file_job_service_proto_rawDesc = "" +
 	"\x05nodes\x18\x02 \x03(\x04R\x05nodes\"8\n" +
 	"\n" +
 	"JobsPlaced\x12*\n" +
-	"\x06placed\x18\x01 \x03(\v2\x12.dc.work.v1.PlacedR\x06placed\"\xa2\x01\n" +
+	"\x06placed\x18\x01 \x03(\v2\x12.dc.work.v1.PlacedR\x06placed\"\xcc\x01\n" +
 	"\x16JobsOpenVolumesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x03 \x01(\rR\x04task\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12%\n" +
-	"\x04user\x18\x05 \x01(\v2\x11.dc.work.v1.OwnerR\x04user\";\n" +
+	"\x04user\x18\x05 \x01(\v2\x11.dc.work.v1.OwnerR\x04user\x12\x14\n" +
+	"\x05local\x18\x06 \x01(\bR\x05local\x12\x12\n" +
+	"\x04made\x18\a \x01(\bR\x04made\"j\n" +
 	"\vJobsVolumes\x12,\n" +
-	"\avolumes\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\avolumes\"T\n" +
+	"\avolumes\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\avolumes\x12-\n" +
+	"\x05local\x18\x02 \x03(\v2\x17.dc.work.v1.LocalVolumeR\x05local\"T\n" +
 	"\x17JobsRemoveVolumeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path2\xf6\b\n" +
@@ -1534,9 +1561,10 @@ var file_job_service_proto_goTypes = []any{
 	(*work.Placed)(nil),             // 43: dc.work.v1.Placed
 	(*work.Owner)(nil),              // 44: dc.work.v1.Owner
 	(*work.Volume)(nil),             // 45: dc.work.v1.Volume
-	(*work.Orders)(nil),             // 46: dc.work.v1.Orders
-	(*work.Sight)(nil),              // 47: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),         // 48: dc.work.v1.ExecOutput
+	(*work.LocalVolume)(nil),        // 46: dc.work.v1.LocalVolume
+	(*work.Orders)(nil),             // 47: dc.work.v1.Orders
+	(*work.Sight)(nil),              // 48: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),         // 49: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
 	28, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
@@ -1571,64 +1599,65 @@ var file_job_service_proto_depIdxs = []int32{
 	28, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
 	44, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
 	45, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	28, // 32: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	5,  // 33: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 34: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 35: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 36: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 37: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 38: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 39: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 40: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 41: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 42: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 43: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 44: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 45: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 46: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 47: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 48: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 49: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 50: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	21, // 51: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	23, // 52: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	8,  // 53: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	25, // 54: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	19, // 55: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 56: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 57: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 58: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 59: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 60: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 61: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 62: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	31, // 63: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	32, // 64: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 65: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 66: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 67: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 68: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 69: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	32, // 70: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 71: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 72: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 73: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 74: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	46, // 75: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 76: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	22, // 77: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	24, // 78: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	24, // 79: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 80: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	47, // 81: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	48, // 82: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 83: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 84: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	59, // [59:85] is the sub-list for method output_type
-	33, // [33:59] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	46, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	28, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	5,  // 34: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 35: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 36: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 37: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 38: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 39: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 40: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 41: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 42: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 43: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 44: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 45: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 46: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 47: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 48: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 49: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 50: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 51: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	21, // 52: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	23, // 53: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	8,  // 54: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	25, // 55: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	19, // 56: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 57: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 58: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 59: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 60: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 61: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 62: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 63: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	31, // 64: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	32, // 65: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 66: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 67: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 68: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 69: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 70: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	32, // 71: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 72: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 73: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 74: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 75: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	47, // 76: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 77: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	22, // 78: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	24, // 79: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	24, // 80: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 81: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	48, // 82: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	49, // 83: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 84: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 85: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	60, // [60:86] is the sub-list for method output_type
+	34, // [34:60] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }

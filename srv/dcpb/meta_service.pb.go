@@ -838,11 +838,12 @@ type MetaHeartbeatRequest struct {
 	MemoryBytes     uint64                 `protobuf:"varint,6,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	MemoryFreeBytes uint64                 `protobuf:"varint,7,opt,name=memory_free_bytes,json=memoryFreeBytes,proto3" json:"memory_free_bytes,omitempty"`
 	Cpus            uint32                 `protobuf:"varint,8,opt,name=cpus,proto3" json:"cpus,omitempty"`
-	Full            bool                   `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`                          // the disk has reached its reserve
-	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"`                     // of /dc/data that the node stores
-	Links           []*AdminLink           `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`                        // from this node, that fail or are slow
-	UptimeMs        int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"` // of the daemon
-	Notices         []string               `protobuf:"bytes,13,rep,name=notices,proto3" json:"notices,omitempty"`                    // see AdminNode
+	Full            bool                   `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`                                      // the disk has reached its reserve
+	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"`                                 // of /dc/data that the node stores
+	Links           []*AdminLink           `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`                                    // from this node, that fail or are slow
+	UptimeMs        int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`             // of the daemon
+	Notices         []string               `protobuf:"bytes,13,rep,name=notices,proto3" json:"notices,omitempty"`                                // see AdminNode
+	LocalVolumes    uint32                 `protobuf:"varint,14,opt,name=local_volumes,json=localVolumes,proto3" json:"local_volumes,omitempty"` // of tasks, on the node's disk
 	Store           *MetaStore             `protobuf:"bytes,20,opt,name=store,proto3" json:"store,omitempty"`
 	Cursor          *MetaCursor            `protobuf:"bytes,21,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; without one, the reply lists all nodes that are down or full
 	Certificate     *CertReport            `protobuf:"bytes,40,opt,name=certificate,proto3" json:"certificate,omitempty"`
@@ -970,6 +971,13 @@ func (x *MetaHeartbeatRequest) GetNotices() []string {
 		return x.Notices
 	}
 	return nil
+}
+
+func (x *MetaHeartbeatRequest) GetLocalVolumes() uint32 {
+	if x != nil {
+		return x.LocalVolumes
+	}
+	return 0
 }
 
 func (x *MetaHeartbeatRequest) GetStore() *MetaStore {
@@ -3502,7 +3510,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\xdb\x04\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\x80\x05\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3519,7 +3527,8 @@ const file_meta_service_proto_rawDesc = "" +
 	" \x01(\x04R\x06blocks\x12&\n" +
 	"\x05links\x18\v \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1b\n" +
 	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12\x18\n" +
-	"\anotices\x18\r \x03(\tR\anotices\x12&\n" +
+	"\anotices\x18\r \x03(\tR\anotices\x12#\n" +
+	"\rlocal_volumes\x18\x0e \x01(\rR\flocalVolumes\x12&\n" +
 	"\x05store\x18\x14 \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12)\n" +
 	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x123\n" +
 	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\x12\x1d\n" +

@@ -56,6 +56,7 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 	if err := t.followMap(ctx, id, beat.GetEpoch()); err != nil {
 		return nil, err
 	}
+	t.forgetDeleted(ctx, id, beat.GetDeleted())
 	t.hold(ctx, id, beat)
 	// The round that confirms leadership begins now: no later leader has begun to count before.
 	held := time.Since(came)
@@ -71,7 +72,7 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 			orders.LeaseMs = l.ttl.Milliseconds()
 		}
 		if orders.Same = n.Revision == beat.Seen; !orders.Same {
-			l.ordered = l.renewed
+			l.ordered, orders.Removed = l.renewed, removedOn(n)
 			assign(n, orders, s.cfg.Format012.Check() == nil)
 			if s.cfg.Auth.Rules().Enforce() {
 				containAll(orders)

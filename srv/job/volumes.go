@@ -57,6 +57,9 @@ func (s *Service) OpenVolumes(ctx context.Context, r *dcpb.JobsOpenVolumesReques
 	if err != nil {
 		return nil, err
 	}
+	if r.Local {
+		return t.openLocal(ctx, node, r)
+	}
 	if s.cfg.Files.Resolve == nil {
 		return nil, dc.Errorf(dc.Unsupported, op, "", "the leader has no /dc/data")
 	}
@@ -212,6 +215,9 @@ func (t *term) volumeWaitsLocked(j *scheduler.Job) (lines []string) {
 
 // Volumes returns a page of the exclusive volumes that the caller may see, from an inode on.
 func (s *Service) Volumes(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVolumes, error) {
+	if q.Name == "local" {
+		return s.listLocal(ctx, q)
+	}
 	list := &dcpb.JobsVolumes{}
 	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
 		for v := range job.Volumes(rd, q.From) {
@@ -247,6 +253,9 @@ func (s *Service) RemoveVolume(ctx context.Context, r *dcpb.JobsRemoveVolumeRequ
 	t, p, err := s.admit(op, r.Header)
 	if err != nil {
 		return nil, err
+	}
+	if !strings.HasPrefix(string(r.Path), "/") {
+		return &dcpb.JobsText{}, t.removeLocal(ctx, p, string(r.Path))
 	}
 	var found []*work.Volume // several, if directories were replaced
 	err = t.replica.View(ctx, func(rd storage.Reader) error {

@@ -18,6 +18,7 @@ type Member struct {
 	Name, Address string
 	Labels        map[string]string
 	Drain, Worker bool
+	Removed       bool
 }
 
 const (

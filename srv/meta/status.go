@@ -65,7 +65,7 @@ func (t *term) adminNodeLocked(n *command.MetaNode) *dcpb.AdminNode {
 	a.Worker = n.Worker
 	if b := t.beats[dc.NodeID(n.Id)]; b != nil {
 		a.FreeBytes, a.TotalBytes, a.SeenMs, a.Blocks = b.req.FreeBytes, b.req.TotalBytes, b.clock, b.req.Blocks
-		a.Notices = b.req.Notices
+		a.Notices, a.LocalVolumes = b.req.Notices, b.req.LocalVolumes
 		if time.Since(b.at) < downAfter {
 			a.State = "up"
 		}
@@ -104,6 +104,10 @@ func (t *term) leftLocked(n dc.NodeID, groups []viewGroup) []string {
 			"the node is not responding, so its contents are unknown; if it is dead, `dcctl node rm` removes it")
 	case b.req.Blocks > 0:
 		left = append(left, fmt.Sprintf("%d blocks of /dc/data are stored on it; they are moved to other nodes (see `dcctl data status`)", b.req.Blocks))
+	}
+	if heard && b.req.LocalVolumes > 0 {
+		left = append(left, fmt.Sprintf("%d local volumes are on it and cannot move; `dcctl volume ls` shows them, "+
+			"and `dcctl volume rm` deletes them", b.req.LocalVolumes))
 	}
 	return left
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
@@ -75,6 +76,8 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 	req.Notices, req.Certificate = n.notices(), n.certs.report()
 	req.Store = n.trees.store.Usage()
 	req.Blocks = uint64(req.Store.Blocks)
+	volumes, _ := os.ReadDir(filepath.Join(n.cfg.Dir, dc.LocalVolumesDir)) // most nodes have no such directory
+	req.LocalVolumes = uint32(len(volumes))
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err == nil {
 		unit := uint64(info.Unit)

@@ -42,6 +42,7 @@ type JobsCommand struct {
 	//	*JobsCommand_Purge
 	//	*JobsCommand_Upgrade
 	//	*JobsCommand_Volumes
+	//	*JobsCommand_Local
 	Op            isJobsCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -204,6 +205,15 @@ func (x *JobsCommand) GetVolumes() *JobsVolumes {
 	return nil
 }
 
+func (x *JobsCommand) GetLocal() *work.LocalVolume {
+	if x != nil {
+		if x, ok := x.Op.(*JobsCommand_Local); ok {
+			return x.Local
+		}
+	}
+	return nil
+}
+
 type isJobsCommand_Op interface {
 	isJobsCommand_Op()
 }
@@ -252,6 +262,10 @@ type JobsCommand_Volumes struct {
 	Volumes *JobsVolumes `protobuf:"bytes,30,opt,name=volumes,proto3,oneof"` // behind the gate of 0.13
 }
 
+type JobsCommand_Local struct {
+	Local *work.LocalVolume `protobuf:"bytes,31,opt,name=local,proto3,oneof"` // its next state; likewise
+}
+
 func (*JobsCommand_Begin) isJobsCommand_Op() {}
 
 func (*JobsCommand_Submit) isJobsCommand_Op() {}
@@ -273,6 +287,8 @@ func (*JobsCommand_Purge) isJobsCommand_Op() {}
 func (*JobsCommand_Upgrade) isJobsCommand_Op() {}
 
 func (*JobsCommand_Volumes) isJobsCommand_Op() {}
+
+func (*JobsCommand_Local) isJobsCommand_Op() {}
 
 // JobsSubmit adds a job, updates a live one of that name, or runs an ended one anew.
 type JobsSubmit struct {
@@ -703,7 +719,7 @@ const file_jobs_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"jobs.proto\x12\rdc.command.v1\x1a\fvolume.proto\x1a\n" +
-	"work.proto\"\xd6\x04\n" +
+	"work.proto\"\x87\x05\n" +
 	"\vJobsCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
 	"\x03uid\x18\n" +
@@ -719,7 +735,8 @@ const file_jobs_proto_rawDesc = "" +
 	"\tconfigure\x18\x13 \x01(\v2\x14.dc.work.v1.SettingsH\x00R\tconfigure\x12\x16\n" +
 	"\x05purge\x18\x14 \x01(\x04H\x00R\x05purge\x125\n" +
 	"\aupgrade\x18\x15 \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\aupgrade\x126\n" +
-	"\avolumes\x18\x1e \x01(\v2\x1a.dc.command.v1.JobsVolumesH\x00R\avolumesB\x04\n" +
+	"\avolumes\x18\x1e \x01(\v2\x1a.dc.command.v1.JobsVolumesH\x00R\avolumes\x12/\n" +
+	"\x05local\x18\x1f \x01(\v2\x17.dc.work.v1.LocalVolumeH\x00R\x05localB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\n" +
 	"\"\xc2\x01\n" +
 	"\n" +
@@ -771,23 +788,24 @@ func file_jobs_proto_rawDescGZIP() []byte {
 
 var file_jobs_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_jobs_proto_goTypes = []any{
-	(*JobsCommand)(nil),   // 0: dc.command.v1.JobsCommand
-	(*JobsSubmit)(nil),    // 1: dc.command.v1.JobsSubmit
-	(*JobsVolumes)(nil),   // 2: dc.command.v1.JobsVolumes
-	(*JobsReport)(nil),    // 3: dc.command.v1.JobsReport
-	(*JobsExpire)(nil),    // 4: dc.command.v1.JobsExpire
-	(*JobsResult)(nil),    // 5: dc.command.v1.JobsResult
-	(*JobsState)(nil),     // 6: dc.command.v1.JobsState
-	(*JobsRoom)(nil),      // 7: dc.command.v1.JobsRoom
-	(*work.Control)(nil),  // 8: dc.work.v1.Control
-	(*work.Plan)(nil),     // 9: dc.work.v1.Plan
-	(*work.Node)(nil),     // 10: dc.work.v1.Node
-	(*work.Settings)(nil), // 11: dc.work.v1.Settings
-	(*work.Version)(nil),  // 12: dc.work.v1.Version
-	(*work.Shape)(nil),    // 13: dc.work.v1.Shape
-	(*work.Owner)(nil),    // 14: dc.work.v1.Owner
-	(*work.Volume)(nil),   // 15: dc.work.v1.Volume
-	(*work.Outcome)(nil),  // 16: dc.work.v1.Outcome
+	(*JobsCommand)(nil),      // 0: dc.command.v1.JobsCommand
+	(*JobsSubmit)(nil),       // 1: dc.command.v1.JobsSubmit
+	(*JobsVolumes)(nil),      // 2: dc.command.v1.JobsVolumes
+	(*JobsReport)(nil),       // 3: dc.command.v1.JobsReport
+	(*JobsExpire)(nil),       // 4: dc.command.v1.JobsExpire
+	(*JobsResult)(nil),       // 5: dc.command.v1.JobsResult
+	(*JobsState)(nil),        // 6: dc.command.v1.JobsState
+	(*JobsRoom)(nil),         // 7: dc.command.v1.JobsRoom
+	(*work.Control)(nil),     // 8: dc.work.v1.Control
+	(*work.Plan)(nil),        // 9: dc.work.v1.Plan
+	(*work.Node)(nil),        // 10: dc.work.v1.Node
+	(*work.Settings)(nil),    // 11: dc.work.v1.Settings
+	(*work.LocalVolume)(nil), // 12: dc.work.v1.LocalVolume
+	(*work.Version)(nil),     // 13: dc.work.v1.Version
+	(*work.Shape)(nil),       // 14: dc.work.v1.Shape
+	(*work.Owner)(nil),       // 15: dc.work.v1.Owner
+	(*work.Volume)(nil),      // 16: dc.work.v1.Volume
+	(*work.Outcome)(nil),     // 17: dc.work.v1.Outcome
 }
 var file_jobs_proto_depIdxs = []int32{
 	1,  // 0: dc.command.v1.JobsCommand.submit:type_name -> dc.command.v1.JobsSubmit
@@ -799,18 +817,19 @@ var file_jobs_proto_depIdxs = []int32{
 	11, // 6: dc.command.v1.JobsCommand.configure:type_name -> dc.work.v1.Settings
 	1,  // 7: dc.command.v1.JobsCommand.upgrade:type_name -> dc.command.v1.JobsSubmit
 	2,  // 8: dc.command.v1.JobsCommand.volumes:type_name -> dc.command.v1.JobsVolumes
-	12, // 9: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
-	13, // 10: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
-	14, // 11: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
-	15, // 12: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
-	15, // 13: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
-	16, // 14: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
-	10, // 15: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	12, // 9: dc.command.v1.JobsCommand.local:type_name -> dc.work.v1.LocalVolume
+	13, // 10: dc.command.v1.JobsSubmit.version:type_name -> dc.work.v1.Version
+	14, // 11: dc.command.v1.JobsSubmit.shape:type_name -> dc.work.v1.Shape
+	15, // 12: dc.command.v1.JobsSubmit.owner:type_name -> dc.work.v1.Owner
+	16, // 13: dc.command.v1.JobsVolumes.fenced:type_name -> dc.work.v1.Volume
+	16, // 14: dc.command.v1.JobsVolumes.take:type_name -> dc.work.v1.Volume
+	17, // 15: dc.command.v1.JobsReport.outcomes:type_name -> dc.work.v1.Outcome
+	10, // 16: dc.command.v1.JobsExpire.nodes:type_name -> dc.work.v1.Node
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_jobs_proto_init() }
@@ -830,6 +849,7 @@ func file_jobs_proto_init() {
 		(*JobsCommand_Purge)(nil),
 		(*JobsCommand_Upgrade)(nil),
 		(*JobsCommand_Volumes)(nil),
+		(*JobsCommand_Local)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,6 +18,7 @@ import (
 type Volume struct {
 	Target        string
 	InTree        string // its name in TreePath
+	OnDisk        string `json:",omitempty"` // or else its path from the task's directory
 	Dir, ReadOnly bool
 }
 
@@ -113,7 +115,7 @@ func (b *builder) volumes(s *shim, points []string) {
 
 func mountVolume(v Volume, point string) error {
 	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_SYMLINK_NOFOLLOW
-	mount, err := unix.OpenTree(unix.AT_FDCWD, root+TreePath+"/"+v.InTree, flags)
+	mount, err := unix.OpenTree(unix.AT_FDCWD, cmp.Or(v.OnDisk, root+TreePath+"/"+v.InTree), flags)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ type Change struct {
 	Versions []*Version
 	Jobs     []*Job
 	Tasks    []*Tasks
+	Locals   []*LocalVolume
 	Settings *Settings
 	Litter   bool // there are jobs to be purged
 }

@@ -634,6 +634,58 @@ func (Look_At) EnumDescriptor() ([]byte, []int) {
 	return file_work_proto_rawDescGZIP(), []int{31, 0}
 }
 
+type LocalVolume_State int32
+
+const (
+	LocalVolume_NEW     LocalVolume_State = 0 // pinned to its node, which may create it
+	LocalVolume_MADE    LocalVolume_State = 1 // a task may have written to it
+	LocalVolume_REMOVED LocalVolume_State = 2 // it pins nothing, and its node is to delete it
+	LocalVolume_GONE    LocalVolume_State = 3 // never stored
+)
+
+// Enum value maps for LocalVolume_State.
+var (
+	LocalVolume_State_name = map[int32]string{
+		0: "NEW",
+		1: "MADE",
+		2: "REMOVED",
+		3: "GONE",
+	}
+	LocalVolume_State_value = map[string]int32{
+		"NEW":     0,
+		"MADE":    1,
+		"REMOVED": 2,
+		"GONE":    3,
+	}
+)
+
+func (x LocalVolume_State) Enum() *LocalVolume_State {
+	p := new(LocalVolume_State)
+	*p = x
+	return p
+}
+
+func (x LocalVolume_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LocalVolume_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_work_proto_enumTypes[10].Descriptor()
+}
+
+func (LocalVolume_State) Type() protoreflect.EnumType {
+	return &file_work_proto_enumTypes[10]
+}
+
+func (x LocalVolume_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LocalVolume_State.Descriptor instead.
+func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{40, 0}
+}
+
 // A Job is one run of a name.
 type Job struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2870,6 +2922,7 @@ type Heartbeat struct {
 	Leaving       bool                   `protobuf:"varint,5,opt,name=leaving,proto3" json:"leaving,omitempty"`             // nothing runs here any more: end the lease
 	Restarting    bool                   `protobuf:"varint,6,opt,name=restarting,proto3" json:"restarting,omitempty"`       // asks for the long lease
 	SaidNs        int64                  `protobuf:"varint,7,opt,name=said_ns,json=saidNs,proto3" json:"said_ns,omitempty"` // with leaving: see Node
+	Deleted       []uint64               `protobuf:"varint,8,rep,packed,name=deleted,proto3" json:"deleted,omitempty"`      // the ids of Orders.removed that the node has deleted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2953,6 +3006,13 @@ func (x *Heartbeat) GetSaidNs() int64 {
 	return 0
 }
 
+func (x *Heartbeat) GetDeleted() []uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
 // Orders are all that is to run on a node.
 type Orders struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2960,6 +3020,7 @@ type Orders struct {
 	Same          bool                   `protobuf:"varint,2,opt,name=same,proto3" json:"same,omitempty"`                      // as seen: assignments are left out
 	LeaseMs       int64                  `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"` // from when the heartbeat was sent
 	Assignments   []*Assignment          `protobuf:"bytes,4,rep,name=assignments,proto3" json:"assignments,omitempty"`
+	Removed       []*LocalVolume         `protobuf:"bytes,5,rep,name=removed,proto3" json:"removed,omitempty"` // to be deleted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3018,6 +3079,13 @@ func (x *Orders) GetLeaseMs() int64 {
 func (x *Orders) GetAssignments() []*Assignment {
 	if x != nil {
 		return x.Assignments
+	}
+	return nil
+}
+
+func (x *Orders) GetRemoved() []*LocalVolume {
+	if x != nil {
+		return x.Removed
 	}
 	return nil
 }
@@ -4136,6 +4204,140 @@ func (x *Breakpoint) GetVersion() string {
 	return ""
 }
 
+// A LocalVolume is a directory on a node's disk. There are such only behind the gate of 0.13.
+type LocalVolume struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // set by the machine
+	State    LocalVolume_State      `protobuf:"varint,2,opt,name=state,proto3,enum=dc.work.v1.LocalVolume_State" json:"state,omitempty"`
+	Uid      uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"` // of the job's owner
+	JobName  string                 `protobuf:"bytes,4,opt,name=job_name,json=jobName,proto3" json:"job_name,omitempty"`
+	Index    uint32                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"` // DC_INDEX
+	Name     string                 `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
+	Node     uint64                 `protobuf:"varint,7,opt,name=node,proto3" json:"node,omitempty"`
+	NodeName string                 `protobuf:"bytes,8,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
+	// The attempt that had it last.
+	Job           uint64 `protobuf:"varint,9,opt,name=job,proto3" json:"job,omitempty"`
+	Task          uint32 `protobuf:"varint,10,opt,name=task,proto3" json:"task,omitempty"`
+	Fence         uint64 `protobuf:"varint,11,opt,name=fence,proto3" json:"fence,omitempty"`
+	Status        string `protobuf:"bytes,12,opt,name=status,proto3" json:"status,omitempty"` // only in lists: held, free, removing or lost
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalVolume) Reset() {
+	*x = LocalVolume{}
+	mi := &file_work_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalVolume) ProtoMessage() {}
+
+func (x *LocalVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
+func (*LocalVolume) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *LocalVolume) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetState() LocalVolume_State {
+	if x != nil {
+		return x.State
+	}
+	return LocalVolume_NEW
+}
+
+func (x *LocalVolume) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetJobName() string {
+	if x != nil {
+		return x.JobName
+	}
+	return ""
+}
+
+func (x *LocalVolume) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LocalVolume) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetNodeName() string {
+	if x != nil {
+		return x.NodeName
+	}
+	return ""
+}
+
+func (x *LocalVolume) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetTask() uint32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *LocalVolume) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
 // Near are the nodes that hold an input, those with most of it first.
 type Version_Near struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4146,7 +4348,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4158,7 +4360,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4395,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4407,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4561,7 +4763,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\x06FAILED\x10\x02\x12\v\n" +
 	"\aSTOPPED\x10\x03\x12\b\n" +
-	"\x04LOST\x10\x04\"\xb7\x01\n" +
+	"\x04LOST\x10\x04\"\xd1\x01\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\x04R\x04seen\x12\x17\n" +
@@ -4571,12 +4773,14 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"restarting\x18\x06 \x01(\bR\n" +
 	"restarting\x12\x17\n" +
-	"\asaid_ns\x18\a \x01(\x03R\x06saidNs\"\x8d\x01\n" +
+	"\asaid_ns\x18\a \x01(\x03R\x06saidNs\x12\x18\n" +
+	"\adeleted\x18\b \x03(\x04R\adeleted\"\xc0\x01\n" +
 	"\x06Orders\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
-	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\xc3\x03\n" +
+	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xc3\x03\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -4699,7 +4903,26 @@ const file_work_proto_rawDesc = "" +
 	"\x04line\x18\x01 \x01(\tR\x04line\x12\x14\n" +
 	"\x05mount\x18\x02 \x01(\tR\x05mount\x12\x16\n" +
 	"\x06writer\x18\x03 \x01(\fR\x06writer\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\tR\aversionB\x17Z\x15missingos/srv/dc/workb\x06proto3"
+	"\aversion\x18\x04 \x01(\tR\aversion\"\xe1\x02\n" +
+	"\vLocalVolume\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x123\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1d.dc.work.v1.LocalVolume.StateR\x05state\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x19\n" +
+	"\bjob_name\x18\x04 \x01(\tR\ajobName\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\rR\x05index\x12\x12\n" +
+	"\x04name\x18\x06 \x01(\tR\x04name\x12\x12\n" +
+	"\x04node\x18\a \x01(\x04R\x04node\x12\x1b\n" +
+	"\tnode_name\x18\b \x01(\tR\bnodeName\x12\x10\n" +
+	"\x03job\x18\t \x01(\x04R\x03job\x12\x12\n" +
+	"\x04task\x18\n" +
+	" \x01(\rR\x04task\x12\x14\n" +
+	"\x05fence\x18\v \x01(\x04R\x05fence\x12\x16\n" +
+	"\x06status\x18\f \x01(\tR\x06status\"1\n" +
+	"\x05State\x12\a\n" +
+	"\x03NEW\x10\x00\x12\b\n" +
+	"\x04MADE\x10\x01\x12\v\n" +
+	"\aREMOVED\x10\x02\x12\b\n" +
+	"\x04GONE\x10\x03B\x17Z\x15missingos/srv/dc/workb\x06proto3"
 
 var (
 	file_work_proto_rawDescOnce sync.Once
@@ -4713,125 +4936,129 @@ func file_work_proto_rawDescGZIP() []byte {
 	return file_work_proto_rawDescData
 }
 
-var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_work_proto_goTypes = []any{
-	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
-	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
-	(Job_Update)(0),      // 2: dc.work.v1.Job.Update
-	(Dependency_On)(0),   // 3: dc.work.v1.Dependency.On
-	(Task_State)(0),      // 4: dc.work.v1.Task.State
-	(Task_Cause)(0),      // 5: dc.work.v1.Task.Cause
-	(Control_Verb)(0),    // 6: dc.work.v1.Control.Verb
-	(Decision_What)(0),   // 7: dc.work.v1.Decision.What
-	(Outcome_What)(0),    // 8: dc.work.v1.Outcome.What
-	(Look_At)(0),         // 9: dc.work.v1.Look.At
-	(*Job)(nil),          // 10: dc.work.v1.Job
-	(*Health)(nil),       // 11: dc.work.v1.Health
-	(*Freeze)(nil),       // 12: dc.work.v1.Freeze
-	(*Owner)(nil),        // 13: dc.work.v1.Owner
-	(*Signal)(nil),       // 14: dc.work.v1.Signal
-	(*Dependency)(nil),   // 15: dc.work.v1.Dependency
-	(*Shape)(nil),        // 16: dc.work.v1.Shape
-	(*Stages)(nil),       // 17: dc.work.v1.Stages
-	(*Version)(nil),      // 18: dc.work.v1.Version
-	(*Task)(nil),         // 19: dc.work.v1.Task
-	(*Sealed)(nil),       // 20: dc.work.v1.Sealed
-	(*Span)(nil),         // 21: dc.work.v1.Span
-	(*Tasks)(nil),        // 22: dc.work.v1.Tasks
-	(*Node)(nil),         // 23: dc.work.v1.Node
-	(*Event)(nil),        // 24: dc.work.v1.Event
-	(*Events)(nil),       // 25: dc.work.v1.Events
-	(*Quota)(nil),        // 26: dc.work.v1.Quota
-	(*Settings)(nil),     // 27: dc.work.v1.Settings
-	(*Control)(nil),      // 28: dc.work.v1.Control
-	(*Plan)(nil),         // 29: dc.work.v1.Plan
-	(*Placement)(nil),    // 30: dc.work.v1.Placement
-	(*Eviction)(nil),     // 31: dc.work.v1.Eviction
-	(*Decision)(nil),     // 32: dc.work.v1.Decision
-	(*Outcome)(nil),      // 33: dc.work.v1.Outcome
-	(*Heartbeat)(nil),    // 34: dc.work.v1.Heartbeat
-	(*Orders)(nil),       // 35: dc.work.v1.Orders
-	(*Assignment)(nil),   // 36: dc.work.v1.Assignment
-	(*Allocation)(nil),   // 37: dc.work.v1.Allocation
-	(*Endpoint)(nil),     // 38: dc.work.v1.Endpoint
-	(*Load)(nil),         // 39: dc.work.v1.Load
-	(*Attempt)(nil),      // 40: dc.work.v1.Attempt
-	(*Look)(nil),         // 41: dc.work.v1.Look
-	(*Sight)(nil),        // 42: dc.work.v1.Sight
-	(*Usage)(nil),        // 43: dc.work.v1.Usage
-	(*Exec)(nil),         // 44: dc.work.v1.Exec
-	(*ExecOutput)(nil),   // 45: dc.work.v1.ExecOutput
-	(*Delegation)(nil),   // 46: dc.work.v1.Delegation
-	(*Placed)(nil),       // 47: dc.work.v1.Placed
-	(*Breakpoints)(nil),  // 48: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),   // 49: dc.work.v1.Breakpoint
-	nil,                  // 50: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 51: dc.work.v1.Version.Near
-	nil,                  // 52: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 53: dc.work.v1.Sight.File
-	nil,                  // 54: dc.work.v1.Placed.MountsEntry
+	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
+	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
+	(Job_Update)(0),        // 2: dc.work.v1.Job.Update
+	(Dependency_On)(0),     // 3: dc.work.v1.Dependency.On
+	(Task_State)(0),        // 4: dc.work.v1.Task.State
+	(Task_Cause)(0),        // 5: dc.work.v1.Task.Cause
+	(Control_Verb)(0),      // 6: dc.work.v1.Control.Verb
+	(Decision_What)(0),     // 7: dc.work.v1.Decision.What
+	(Outcome_What)(0),      // 8: dc.work.v1.Outcome.What
+	(Look_At)(0),           // 9: dc.work.v1.Look.At
+	(LocalVolume_State)(0), // 10: dc.work.v1.LocalVolume.State
+	(*Job)(nil),            // 11: dc.work.v1.Job
+	(*Health)(nil),         // 12: dc.work.v1.Health
+	(*Freeze)(nil),         // 13: dc.work.v1.Freeze
+	(*Owner)(nil),          // 14: dc.work.v1.Owner
+	(*Signal)(nil),         // 15: dc.work.v1.Signal
+	(*Dependency)(nil),     // 16: dc.work.v1.Dependency
+	(*Shape)(nil),          // 17: dc.work.v1.Shape
+	(*Stages)(nil),         // 18: dc.work.v1.Stages
+	(*Version)(nil),        // 19: dc.work.v1.Version
+	(*Task)(nil),           // 20: dc.work.v1.Task
+	(*Sealed)(nil),         // 21: dc.work.v1.Sealed
+	(*Span)(nil),           // 22: dc.work.v1.Span
+	(*Tasks)(nil),          // 23: dc.work.v1.Tasks
+	(*Node)(nil),           // 24: dc.work.v1.Node
+	(*Event)(nil),          // 25: dc.work.v1.Event
+	(*Events)(nil),         // 26: dc.work.v1.Events
+	(*Quota)(nil),          // 27: dc.work.v1.Quota
+	(*Settings)(nil),       // 28: dc.work.v1.Settings
+	(*Control)(nil),        // 29: dc.work.v1.Control
+	(*Plan)(nil),           // 30: dc.work.v1.Plan
+	(*Placement)(nil),      // 31: dc.work.v1.Placement
+	(*Eviction)(nil),       // 32: dc.work.v1.Eviction
+	(*Decision)(nil),       // 33: dc.work.v1.Decision
+	(*Outcome)(nil),        // 34: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 35: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 36: dc.work.v1.Orders
+	(*Assignment)(nil),     // 37: dc.work.v1.Assignment
+	(*Allocation)(nil),     // 38: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 39: dc.work.v1.Endpoint
+	(*Load)(nil),           // 40: dc.work.v1.Load
+	(*Attempt)(nil),        // 41: dc.work.v1.Attempt
+	(*Look)(nil),           // 42: dc.work.v1.Look
+	(*Sight)(nil),          // 43: dc.work.v1.Sight
+	(*Usage)(nil),          // 44: dc.work.v1.Usage
+	(*Exec)(nil),           // 45: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 46: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 47: dc.work.v1.Delegation
+	(*Placed)(nil),         // 48: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 49: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 50: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 51: dc.work.v1.LocalVolume
+	nil,                    // 52: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 53: dc.work.v1.Version.Near
+	nil,                    // 54: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),     // 55: dc.work.v1.Sight.File
+	nil,                    // 56: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	13, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	14, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	50, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	12, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	48, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
-	14, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	15, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	17, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	11, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
+	52, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	13, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	49, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	15, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	16, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	18, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	12, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
 	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	15, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	17, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
-	51, // 15: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	46, // 16: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	16, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	18, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	53, // 15: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	47, // 16: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
 	4,  // 17: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
 	5,  // 18: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	20, // 19: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	21, // 20: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	21, // 21: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	19, // 22: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	52, // 23: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	24, // 24: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	26, // 25: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	21, // 19: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	22, // 20: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	22, // 21: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	20, // 22: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	54, // 23: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	25, // 24: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	27, // 25: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
 	6,  // 26: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	12, // 27: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	48, // 28: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	30, // 29: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	31, // 30: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	32, // 31: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	13, // 27: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	49, // 28: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	31, // 29: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	32, // 30: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	33, // 31: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
 	5,  // 32: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
 	7,  // 33: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
 	8,  // 34: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	20, // 35: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	51, // 36: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	36, // 37: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	13, // 38: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	14, // 39: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	37, // 40: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	46, // 41: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	48, // 42: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	23, // 43: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	40, // 44: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 45: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	21, // 46: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	53, // 47: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	43, // 48: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	40, // 49: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	13, // 50: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	46, // 51: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	54, // 52: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	49, // 53: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	21, // 35: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	53, // 36: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	37, // 37: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	51, // 38: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	14, // 39: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	15, // 40: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	38, // 41: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	47, // 42: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	49, // 43: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	24, // 44: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	41, // 45: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 46: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	22, // 47: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	55, // 48: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	44, // 49: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	41, // 50: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	14, // 51: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	47, // 52: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	56, // 53: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	50, // 54: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	10, // 55: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	56, // [56:56] is the sub-list for method output_type
+	56, // [56:56] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4847,8 +5074,8 @@ func file_work_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
-			NumEnums:      10,
-			NumMessages:   45,
+			NumEnums:      11,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

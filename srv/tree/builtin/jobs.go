@@ -45,6 +45,7 @@ func (b *set) jobsTree() tree.Tree {
 				m, ok := env.Directory.Member(id)
 				return job.Member{
 					Name: m.Name, Address: m.Address, Labels: m.Labels, Drain: m.Drain, Worker: m.Worker,
+					Removed: m.Removed,
 				}, ok
 			},
 		})
@@ -89,6 +90,9 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	}
 	cfg.Volumes = func(ctx context.Context, t *driver.Task) ([]*work.Volume, error) {
 		return b.jobs.OpenVolumes(dc.WithPrincipal(ctx, dc.System(env.Node)), t.Attempt, t.Fence, t.Owner)
+	}
+	cfg.LocalVolumes = func(ctx context.Context, t *driver.Task, made bool) ([]*work.LocalVolume, error) {
+		return b.jobs.OpenLocalVolumes(dc.WithPrincipal(ctx, dc.System(env.Node)), t.Attempt, t.Fence, made)
 	}
 	if !env.NoMount {
 		cfg.MountPoint, cfg.Lost = env.Mountpoint, b.dataFS.Lost

@@ -28,6 +28,8 @@ const (
 	rowRoom     = 'U' // <node>: JobsRoom
 	rowVolume   = 'X' // <inode>: Volume
 	rowBelow    = 'B' // <directory><inode>: that volume is below it
+	rowLocal    = 'K' // <uid><job name><index><name>: LocalVolume
+	rowRemoved  = 'G' // <id>: LocalVolume that its node is to delete
 )
 
 const pageTasks = 16

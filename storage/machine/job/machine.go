@@ -66,6 +66,8 @@ func (s *step) run(c *command.JobsCommand) error {
 		s.upgrade(op.Upgrade)
 	case *command.JobsCommand_Volumes:
 		return s.volumes(op.Volumes)
+	case *command.JobsCommand_Local:
+		return s.local(op.Local)
 	default:
 		panic(fmt.Sprintf("job: unknown command %T", c.Op))
 	}

@@ -115,7 +115,7 @@ func Expired(r storage.Reader, nowMs int64, limit int) (ids []uint64) {
 // Live gives what a scheduler must know, as changes from nothing: settings and nodes, then each job that has not ended.
 func Live(r storage.Reader) iter.Seq[*work.Change] {
 	return func(yield func(*work.Change) bool) {
-		first := &work.Change{Revision: Revision(r), Settings: Settings(r)}
+		first := &work.Change{Revision: Revision(r), Settings: Settings(r), Locals: localVolumes(r)}
 		for _, v := range r.Scan(under(key(rowNode))) {
 			first.Nodes = append(first.Nodes, decode[work.Node](v))
 		}

@@ -1,0 +1,136 @@
+package scheduler
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/work"
+)
+
+// This file keeps tasks on the nodes that have their local volumes (docs/design/volumes.md#local-volumes).
+
+// Local finds a local volume that has not been removed; nil if there is none.
+func (c *Cell) Local(key work.LocalKey) *work.LocalVolume { return c.locals[key] }
+
+// Locals yields the local volumes in no order, with those that are removed but still on their nodes' disks.
+func (c *Cell) Locals() iter.Seq[*work.LocalVolume] {
+	return func(yield func(*work.LocalVolume) bool) {
+		for _, n := range c.nodes {
+			for v := range maps.Values(n.Locals) {
+				if !yield(v) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (c *Cell) setLocal(v *work.LocalVolume, news *News) {
+	n := c.byID[v.Node]
+	if n.Locals == nil {
+		n.Locals = map[uint64]*work.LocalVolume{}
+	}
+	if n.Locals[v.Id] = v; v.State == work.LocalVolume_GONE {
+		delete(n.Locals, v.Id)
+	}
+	if v.State < work.LocalVolume_REMOVED {
+		c.locals[v.Key()] = v
+		return
+	}
+	if c.locals[v.Key()].GetId() == v.Id {
+		delete(c.locals, v.Key())
+		news.Fleet = true // its task may now run anywhere
+	}
+	c.order(n, news)
+}
+
+// LocalKeys lists the local volumes of a task, in the order of the spec.
+func (v *Version) LocalKeys(task uint32) (keys []work.LocalKey) {
+	for _, volume := range v.Volumes {
+		if volume.Local != "" {
+			keys = append(keys, work.LocalKey{
+				UID: v.Job.Owner.GetUid(), Job: v.Job.Name, Index: uint32(v.Index(task)), Name: volume.Local,
+			})
+		}
+	}
+	return keys
+}
+
+func (v *Version) hasLocal() bool {
+	return slices.ContainsFunc(v.Volumes, func(v jobspec.Volume) bool { return v.Local != "" })
+}
+
+// pins returns a local volume of a task for each node that has one. With more than one, the task cannot run.
+func (c *Cell) pins(v *Version, task uint32) (pins []*work.LocalVolume) {
+	for _, key := range v.LocalKeys(task) {
+		found := c.locals[key]
+		if found != nil && !slices.ContainsFunc(pins, func(p *work.LocalVolume) bool { return p.Node == found.Node }) {
+			pins = append(pins, found)
+		}
+	}
+	return pins
+}
+
+func (c *Cell) pinned(j *Job, t *work.Task) bool {
+	return len(c.pins(j.Versions[t.Version], t.Index)) > 0
+}
+
+// findPinned is find for a task that has pins.
+func (r *round) findPinned(a *ask, pins []*work.LocalVolume) *Node {
+	n := r.byID[pins[0].Node]
+	switch {
+	case len(pins) > 1 || !a.eligible.has(n.at):
+		return nil
+	case r.fits(a, n.at):
+		return n
+	case a.Preemptible:
+		return nil
+	}
+	return r.inflict(a, r.damage(a, n, a.Priority))
+}
+
+// keepsPinned tells whether a task stays on its draining node for a local volume, and notes that for why.
+func (r *round) keepsPinned(d *demand, t *work.Task) bool {
+	pins := r.pins(d.job.Versions[t.Version], t.Index)
+	if len(pins) > 0 && len(d.notes) < maxWhyLines {
+		d.notes = append(d.notes, fmt.Sprintf("task %d stays on its draining node, which has its local volume %s",
+			t.Index, pins[0].Label(pins[0].Uid)))
+	}
+	return len(pins) > 0
+}
+
+// explainPinned returns a line for each task of an ask that has pins, and takes those tasks out of it.
+func (r *round) explainPinned(a *ask) (lines []string) {
+	a.tasks = slices.DeleteFunc(a.tasks, func(task uint32) bool {
+		pins := r.pins(a.Version, task)
+		if len(pins) > 0 && len(lines) < maxWhyLines {
+			lines = append(lines, fmt.Sprintf("task %d: its local volume %s is on %s, %s", task,
+				pins[0].Label(pins[0].Uid), r.byID[pins[0].Node].Name, r.obstacle(a, pins)))
+		}
+		return len(pins) > 0
+	})
+	return lines
+}
+
+func (r *round) obstacle(a *ask, pins []*work.LocalVolume) string {
+	const orRemove = "; `dcctl volume rm` deletes the volume, and lets the task start with an empty one"
+	r.prepare(a)
+	switch n := r.byID[pins[0].Node]; {
+	case len(pins) > 1:
+		return fmt.Sprintf("but %s is on %s", pins[1].Name, r.byID[pins[1].Node].Name) + orRemove
+	case !n.Live || n.Restarting:
+		return "which is down or has been removed" + orRemove
+	case n.Draining:
+		return "which is draining" + orRemove
+	case !a.eligible.has(n.at):
+		return "which does not meet the job's constraints" + orRemove
+	case !r.admits(a, n.at):
+		return "where its port is in use, or another task of this job runs (distinct)"
+	case !r.fits(a, n.at):
+		return "which has too little free capacity"
+	}
+	return "where it is being placed"
+}
