@@ -24,6 +24,10 @@ func (p *parser) checkDisconnected() error {
 			return refuse(where,
 				"disconnected: with keep a task may run twice, so it cannot have the exclusive volume %.80s", v.Target)
 		}
+		if v.Local != "" {
+			return refuse(where,
+				"disconnected: keep is for services without state, so it cannot have the local volume %.80s", v.Target)
+		}
 	}
 	return nil
 }

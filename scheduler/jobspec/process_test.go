@@ -56,6 +56,7 @@ func TestUserArgsStopSignalAndDisconnected(t *testing.T) {
 		image + "disconnected: stay": "neither kill nor keep",
 		image + "disconnected: keep": "only for the types service",
 		shebang + "#dc type=service disconnected=keep volumes=/v=/dc/data/v:exclusive": "the exclusive volume /v",
+		shebang + "#dc type=service disconnected=keep volumes=/v=local:v":              "the local volume /v",
 
 		"{type: mapreduce, args: [a]}": "cannot have args",
 	} {

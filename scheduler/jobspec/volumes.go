@@ -42,6 +42,11 @@ func (v Volume) SourceFor(env map[string]string) string {
 	return strings.NewReplacer(pairs...).Replace(v.Source)
 }
 
+// HasLocalVolume tells whether a volume is on the node's disk.
+func (s *Spec) HasLocalVolume() bool {
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Local != "" })
+}
+
 // Overlap tells whether two clean paths are the same, or one is inside the other.
 func Overlap(a, b string) bool { return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b, a+"/") }
 
