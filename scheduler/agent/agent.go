@@ -258,6 +258,7 @@ func (a *Agent) obey(ctx context.Context, orders *work.Orders, deadline time.Dur
 		a.noteRemoved(orders.Removed)
 	}
 	named := map[*task]bool{}
+	var added []*task
 	for _, as := range orders.Assignments {
 		for _, al := range as.Allocations {
 			t := a.find(attempt(as, al).Name())
@@ -269,7 +270,7 @@ func (a *Agent) obey(ctx context.Context, orders *work.Orders, deadline time.Dur
 			}
 			named[t] = true
 			if t.instruct(func(o *order) { o.as, o.al, o.deadline = as, al, deadline }); fresh {
-				a.workers.Go(func() { t.run(ctx) })
+				added = append(added, t)
 			}
 		}
 	}
@@ -285,6 +286,9 @@ func (a *Agent) obey(ctx context.Context, orders *work.Orders, deadline time.Dur
 		default:
 			t.instruct(func(o *order) { o.disowned = true })
 		}
+	}
+	for _, t := range added { // only now, since awaitRetired looks for the disowned ones
+		a.workers.Go(func() { t.run(ctx) })
 	}
 }
 

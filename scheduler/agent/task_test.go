@@ -3,8 +3,10 @@ package agent
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
@@ -62,4 +64,34 @@ func TestTheEndOfATaskWaitsForWriteBackButNotForEver(t *testing.T) {
 			t.Errorf("%d outcomes before the flush ended and %d after, want 0 and 1", early, len(a.outcomes))
 		}
 	})
+}
+
+// watchesStarts calls starts when a task begins to run.
+type watchesStarts struct {
+	findsUnrecorded
+	starts func()
+}
+
+func (w watchesStarts) Find(a *work.Attempt) Process {
+	w.starts()
+	return w.findsUnrecorded.Find(a)
+}
+
+func TestOldTasksAreDisownedBeforeNewOnesStart(t *testing.T) {
+	a := &Agent{cfg: Config{Archive: emptyArchive{}, Now: func() time.Duration { return 0 }}, tasks: map[string]*task{}}
+	old := a.add(&work.Attempt{Job: 1}, 1)
+	var early atomic.Int32
+	a.cfg.Runner = watchesStarts{starts: func() {
+		if !old.orders().disowned {
+			early.Add(1)
+		}
+	}}
+	as := &work.Assignment{Job: 2}
+	for task := range uint32(2000) { // so many that the first would run before the last is added
+		as.Allocations = append(as.Allocations, &work.Allocation{Task: task, Started: true})
+	}
+	a.obey(t.Context(), &work.Orders{Assignments: []*work.Assignment{as}}, time.Hour)
+	if a.workers.Wait(); early.Load() > 0 {
+		t.Errorf("%d tasks started before the old one was disowned", early.Load())
+	}
 }
