@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/work"
 )
 
@@ -59,10 +58,6 @@ func (v *Version) LocalKeys(task uint32) (keys []work.LocalKey) {
 	return keys
 }
 
-func (v *Version) hasLocal() bool {
-	return slices.ContainsFunc(v.Volumes, func(v jobspec.Volume) bool { return v.Local != "" })
-}
-
 // pins returns a local volume of a task for each node that has one. With more than one, the task cannot run.
 func (c *Cell) pins(v *Version, task uint32) (pins []*work.LocalVolume) {
 	for _, key := range v.LocalKeys(task) {
@@ -79,10 +74,10 @@ func (c *Cell) pinned(j *Job, t *work.Task) bool {
 }
 
 // findPinned is find for a task that has pins.
-func (r *round) findPinned(a *ask, pins []*work.LocalVolume) *Node {
+func (r *round) findPinned(a *ask, task uint32, pins []*work.LocalVolume) *Node {
 	n := r.byID[pins[0].Node]
 	switch {
-	case len(pins) > 1 || !a.eligible.has(n.at):
+	case len(pins) > 1 || a.belongsElsewhere(task, n) || !a.eligible.has(n.at):
 		return nil
 	case r.fits(a, n.at):
 		return n
@@ -90,6 +85,11 @@ func (r *round) findPinned(a *ask, pins []*work.LocalVolume) *Node {
 		return nil
 	}
 	return r.inflict(a, r.damage(a, n, a.Priority))
+}
+
+// belongsElsewhere tells whether a task is that of a per-node job for a node other than n.
+func (a *ask) belongsElsewhere(task uint32, n *Node) bool {
+	return a.Job.Kind.PerNode() && n.Id != uint64(task)
 }
 
 // keepsPinned tells whether a task stays on its draining node for a local volume, and notes that for why.
@@ -108,19 +108,21 @@ func (r *round) explainPinned(a *ask) (lines []string) {
 		pins := r.pins(a.Version, task)
 		if len(pins) > 0 && len(lines) < maxWhyLines {
 			lines = append(lines, fmt.Sprintf("task %d: its local volume %s is on %s, %s", task,
-				pins[0].Label(pins[0].Uid), r.byID[pins[0].Node].Name, r.obstacle(a, pins)))
+				pins[0].Label(pins[0].Uid), r.byID[pins[0].Node].Name, r.obstacle(a, task, pins)))
 		}
 		return len(pins) > 0
 	})
 	return lines
 }
 
-func (r *round) obstacle(a *ask, pins []*work.LocalVolume) string {
+func (r *round) obstacle(a *ask, task uint32, pins []*work.LocalVolume) string {
 	const orRemove = "; `dcctl volume rm` deletes the volume, and lets the task start with an empty one"
 	r.prepare(a)
 	switch n := r.byID[pins[0].Node]; {
 	case len(pins) > 1:
 		return fmt.Sprintf("but %s is on %s", pins[1].Name, r.byID[pins[1].Node].Name) + orRemove
+	case a.belongsElsewhere(task, n):
+		return "but this job has a task for each node, and this one is for another" + orRemove
 	case !n.Live || n.Restarting:
 		return "which is down or has been removed" + orRemove
 	case n.Draining:

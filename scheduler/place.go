@@ -102,10 +102,10 @@ func (r *round) serve(d *demand, most int) {
 	if served < n && !slices.Contains(d.wait.Room, a.Version) {
 		d.wait.Room = append(d.wait.Room, a.Version)
 	}
-	if served < n && a.hasLocal() {
+	if served < n && a.HasLocalVolume() {
 		d.wait.Fleet = true // also for the removal of a volume
 	}
-	noRoom := served < n && !a.Job.Kind.PerNode() && !a.hasLocal()
+	noRoom := served < n && !a.Job.Kind.PerNode() && !a.HasLocalVolume()
 	if noRoom && !a.Distinct && !a.Together {
 		r.full[a.Class] = true
 	}
@@ -138,7 +138,7 @@ func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 	var claims []Claim
 	for _, index := range tasks {
 		n := r.find(a, index)
-		if n == nil && (a.Job.Kind.PerNode() || a.hasLocal()) {
+		if n == nil && (a.Job.Kind.PerNode() || a.HasLocalVolume()) {
 			continue
 		} else if n == nil {
 			break
@@ -179,7 +179,7 @@ func (r *round) reserve(a *ask, n *Node) {
 // find gives a node that has room for a task, or will have when tasks there have ended; nil if there is none.
 func (r *round) find(a *ask, index uint32) *Node {
 	if pins := r.pins(a.Version, index); len(pins) > 0 {
-		return r.findPinned(a, pins)
+		return r.findPinned(a, index, pins)
 	}
 	claim := a.claims[index]
 	if claim != nil && (a.Preemptible || !r.obtains(a, claim, 0)) {

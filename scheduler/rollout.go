@@ -60,7 +60,7 @@ func (r *round) roll(d *demand) bool {
 }
 
 func (r *round) survey(d *demand) (s survey) {
-	j := d.job
+	j, holders := d.job, r.holders(d.job)
 	for nth, index := range d.indexes {
 		t := j.task(index)
 		version, stays := j.wanted(nth, t), r.stays(t)
@@ -69,6 +69,9 @@ func (r *round) survey(d *demand) (s survey) {
 			s.outdated = append(s.outdated, t)
 		case stays && r.byID[t.Node].Draining && !r.keepsPinned(d, t):
 			s.draining = append(s.draining, t)
+		}
+		if r.standsBy(j, t, holders) {
+			continue
 		}
 		well := stays && t.ReadyMs != 0
 		if j.updating() && version == j.Effective && j.Effective != j.Stable && (!t.Active() || t.Version == version) {
