@@ -18,10 +18,13 @@ import (
 )
 
 // Files is the filesystem for the daemon itself, which must not use its own mount. Paths are below the root; calls are made as ctx's principal.
-type Files struct{ fs *FS }
+type Files struct {
+	fs        *FS
+	rootsOnly bool // resolve fails with errNotRoots at a name that a user other than root can replace
+}
 
 // Files gives it.
-func (f *FS) Files() Files { return Files{f} }
+func (f *FS) Files() Files { return Files{fs: f} }
 
 const (
 	maxLinks     = 40
@@ -77,6 +80,9 @@ func (f Files) resolve(ctx context.Context, name string, follow bool) (none real
 			continue
 		}
 		a, err := f.lookup(ctx, dir.Ino, at, next)
+		if f.rootsOnly && (err == nil || errors.Is(err, dc.NotFound)) {
+			err = cmp.Or(f.checkRootsName(ctx, dir.Ino, a, err == nil), err)
+		}
 		if err != nil {
 			return none, err
 		}

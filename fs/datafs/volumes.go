@@ -22,7 +22,40 @@ import (
 const volumeMode = file.Dir | 0o755
 
 // Volume finds the source of a volume, or creates it. It checks the caller's rights on the path and on where it leads.
+// For a task of another user, root's rights apply only if nobody else has a say in where the path leads.
 func (f Files) Volume(ctx context.Context, s work.Source) (*work.Volume, error) {
+	who, _ := dc.PrincipalOf(ctx)
+	if who.UID != 0 || s.UID == 0 {
+		return f.volume(ctx, s)
+	}
+	v, err := Files{fs: f.fs, rootsOnly: true}.volume(ctx, s)
+	if !errors.Is(err, errNotRoots) {
+		return v, err
+	}
+	who.UID, who.GID, who.Groups = s.UID, s.GID, s.Groups
+	if v, err = f.volume(dc.WithPrincipal(ctx, who), s); errors.Is(err, dc.Denied) {
+		err = dc.Errorf(dc.Denied, "", "", "%v, so the rights of uid %d apply: %w", errNotRoots, s.UID, err)
+	}
+	return v, err
+}
+
+var errNotRoots = errors.New("users other than root can change its path")
+
+// checkRootsName returns errNotRoots if a user other than root can have put entry into dir. In a sticky directory
+// they can move a link of root into place, but only such a directory of root as they can write to.
+func (f Files) checkRootsName(ctx context.Context, dir file.Ino, entry file.Attr, exists bool) error {
+	d, err := f.fs.cfg.Service.Stat(ctx, dir, 0)
+	if err != nil {
+		return err
+	}
+	protected := d.Mode&unix.S_ISVTX != 0 && (!exists || entry.IsDir() && entry.UID == 0)
+	if d.UID != 0 || d.Mode&(unix.S_IWGRP|unix.S_IWOTH) != 0 && !protected {
+		return errNotRoots
+	}
+	return nil
+}
+
+func (f Files) volume(ctx context.Context, s work.Source) (*work.Volume, error) {
 	if err := checkVolumeNames(pathname.Names(s.Path)); err != nil {
 		return nil, err
 	}

@@ -95,3 +95,39 @@ func testDeposedHolder(t *testing.T, writeback file.Switch) {
 		wantContent(t, host+"/"+name+"/f", "old")
 	}
 }
+
+func TestAUserCannotRedirectTheSourceThatRootNamed(t *testing.T) {
+	const alice = 61001
+	n := mountCounted(t, datatest.New(t, 1).Files(1))
+	at := func(name string) string { return n.data + "/" + name }
+	for _, dir := range []string{"secret/inner", "closed", "home/locked/inner", "home/own", "sticky"} {
+		check(t, os.MkdirAll(at(dir), 0o755))
+	}
+	check(t, errors.Join(os.Chmod(at("secret"), 0o700), os.Chmod(at("home/locked"), 0o700),
+		unix.Chmod(at("sticky"), 0o1777), os.Chown(at("home"), alice, alice)))
+	for link, target := range map[string]string{
+		"home/data": "/dc/data/secret/inner", "home/app": "../closed", "home/fine": "own",
+		"sticky/link": "../secret/inner", "secret/link": "inner",
+	} {
+		check(t, os.Symlink(target, at(link)))
+	}
+	ctx := dc.WithPrincipal(t.Context(), dc.Principal{Node: 1})
+	for source, allowed := range map[string]bool{
+		"home/data": false, "home/app/new": false, "home/app/a/b": false, "home/locked/inner": false,
+		"sticky/link": false, "secret/inner": true, "secret/link": true, "home/fine": true,
+		"secret/new": true, "sticky/a/new": true, "home/a/new": true,
+	} {
+		_, err := n.files.Files().Volume(ctx, work.Source{Path: source, UID: alice, GID: alice})
+		if allowed && err != nil || !allowed && !errors.Is(err, dc.Denied) {
+			t.Errorf("%s: got %v, want allowed = %t", source, err, allowed)
+		}
+	}
+	for _, made := range []string{"secret/new", "sticky/a/new", "home/a/new"} {
+		if a, err := n.files.Files().Stat(ctx, made); err != nil || a.UID != alice {
+			t.Errorf("%s belongs to uid %d, %v", made, a.UID, err)
+		}
+	}
+	if entries, err := os.ReadDir(at("closed")); err != nil || len(entries) > 0 {
+		t.Errorf("root's directory has %v, %v", entries, err)
+	}
+}

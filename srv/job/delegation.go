@@ -168,7 +168,7 @@ func checkMounts(p dc.Principal, spec *jobspec.Spec) error {
 	if len(spec.Mounts) == 0 {
 		return dc.Errorf(dc.Denied, "", "", "the spec needs mounts that lie within %s", own)
 	}
-	if slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool { return v.Local != "" }) {
+	if spec.HasLocalVolume() {
 		return dc.Errorf(dc.Denied, "", "", "volumes: a local volume lies outside %s", own)
 	}
 	for _, mount := range slices.Sorted(maps.Keys(spec.Mounts)) {

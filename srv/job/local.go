@@ -17,6 +17,9 @@ import (
 
 // This file keeps the records of local volumes (docs/design/volumes.md#local-volumes).
 
+const onlyRoot = "it may hold another user's files, so only root, outside of tasks, on a full member and with admin " +
+	"on /dc/jobs, may use or remove it"
+
 func (t *term) setLocal(ctx context.Context, v *work.LocalVolume, state work.LocalVolume_State) error {
 	v = proto.CloneOf(v)
 	v.State = state
@@ -35,14 +38,19 @@ func (t *term) openLocal(ctx context.Context, node uint64, r *dcpb.JobsOpenVolum
 		}
 		cell := t.broker.Cell
 		j, n := cell.Job(r.Job), cell.Node(node)
-		for _, key := range j.Versions[j.Tasks[r.Task].Version].LocalKeys(r.Task) {
-			if cell.Local(key) == nil && countLocals(n, key.UID)+len(wanted) >= dc.MaxLocalVolumes {
+		version := j.Versions[j.Tasks[r.Task].Version]
+		for _, key := range version.LocalKeys(r.Task) {
+			was := cell.Local(key)
+			if was.GetByRoot() && !version.Record.AnyLocal {
+				return dc.Errorf(dc.Denied, "", "", "local volume %s: %s", was.Label(key.UID), onlyRoot)
+			}
+			if was == nil && countLocals(n, key.UID)+len(wanted) >= dc.MaxLocalVolumes {
 				return dc.Errorf(dc.NoSpace, "", "", "user %d has %d local volumes on this node (MaxLocalVolumes); "+
 					"remove some with dcctl volume rm", key.UID, dc.MaxLocalVolumes)
 			}
 			wanted = append(wanted, &work.LocalVolume{
 				Uid: key.UID, JobName: key.Job, Index: key.Index, Name: key.Name, Node: node, NodeName: q.holder.Node,
-				Job: r.Job, Task: r.Task, Fence: r.Fence,
+				Job: r.Job, Task: r.Task, Fence: r.Fence, ByRoot: was.GetByRoot() || version.Record.ByRoot,
 			})
 		}
 		return nil
@@ -112,6 +120,9 @@ func (t *term) forgetDeleted(ctx context.Context, node uint64, ids []uint64) {
 }
 
 func (c *Config) admitLocal(p dc.Principal, verb dc.Verb, v *work.LocalVolume) error {
+	if verb == dc.VerbWrite && v.ByRoot && !c.mayBeAnybody(p) {
+		return dc.Errorf(dc.Denied, "", "", onlyRoot)
+	}
 	return c.admitVolume(p, verb, &work.Volume{Uid: v.Uid, JobName: v.JobName})
 }
 

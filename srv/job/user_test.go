@@ -66,3 +66,27 @@ func TestJobsOfAnotherUserEndWithTheRightsOfTheirSubmitter(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyRootGetsTheLocalVolumeOfAnotherUser(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.policy(true, "")
+		roots := c.run(admin, "roots")
+		use := func(who dc.Principal, directives string) error {
+			c.run(who, "db volumes=/v=local:v "+directives)
+			task := c.process("db/0").task
+			_, err := c.jobs.OpenLocalVolumes(c.as(dc.System(1)), task.Attempt, task.Fence, false)
+			want(c.t, "stop", c.control(admin, "db", work.Control_STOP, 0), "")
+			c.within(time.Minute, "db ends", func() bool { return c.job("db").Ended() })
+			return err
+		}
+		remove := func(who dc.Principal) error { return c.jobs.RemoveVolume(c.as(who), "db/0/v") }
+		want(c.t, "the first use", use(admin, "user=70"), "")
+		want(c.t, "root without user", use(admin, ""), "")
+		want(c.t, "a task's job", use(roots, ""), "only root")
+		want(c.t, "removal by a task", remove(roots), "only root")
+		want(c.t, "removal on a worker", remove(onWorker(admin)), "only root")
+		want(c.t, "removal by root", remove(admin), "")
+		want(c.t, "a new volume of root", use(admin, ""), "")
+		want(c.t, "a task's job with that", use(roots, ""), "")
+	})
+}

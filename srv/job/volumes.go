@@ -97,11 +97,15 @@ func (t *term) volumeRequestLocked(node uint64, r *dcpb.JobsOpenVolumesRequest) 
 		Job: j.Id, Task: r.Task, Fence: r.Fence, JobName: j.Name, Uid: j.Owner.GetUid(), Node: n.Name,
 	}}
 	env := map[string]string{"DC_INDEX": strconv.Itoa(index), "DC_JOB": j.Name, "DC_NODE": n.Name}
+	uid := q.who.UID
+	if version.Record.ByRoot { // otherwise the node has no say in it
+		uid = r.User.GetUid()
+	}
 	for _, v := range version.Volumes {
 		if v.Source != "" {
 			q.sources = append(q.sources, work.Source{
 				Path: strings.TrimPrefix(v.SourceFor(env), jobspec.DataPath), ReadOnly: v.ReadOnly,
-				Exclusive: v.Exclusive, UID: r.User.GetUid(), GID: r.User.GetGid(),
+				Exclusive: v.Exclusive, UID: uid, GID: r.User.GetGid(), Groups: r.User.GetGroups(),
 			})
 		}
 	}

@@ -6,7 +6,8 @@ import "missingos/srv/dc"
 type Source struct {
 	Path                string // below /dc/data
 	ReadOnly, Exclusive bool
-	UID, GID            uint32 // of the directory that is created if Path is missing
+	UID, GID            uint32 // of the task, and of the directory that is created if Path is missing
+	Groups              []uint32
 }
 
 // TaskFence is the condition that an attempt of a task still has its fencing token.

@@ -1545,6 +1545,7 @@ type Version struct {
 	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as another user
 	Warnings      []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Delegation    *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
+	AnyLocal      bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1633,6 +1634,13 @@ func (x *Version) GetDelegation() *Delegation {
 		return x.Delegation
 	}
 	return nil
+}
+
+func (x *Version) GetAnyLocal() bool {
+	if x != nil {
+		return x.AnyLocal
+	}
+	return false
 }
 
 // A Task is an index of a job, and its latest attempt.
@@ -4219,7 +4227,8 @@ type LocalVolume struct {
 	Job           uint64 `protobuf:"varint,9,opt,name=job,proto3" json:"job,omitempty"`
 	Task          uint32 `protobuf:"varint,10,opt,name=task,proto3" json:"task,omitempty"`
 	Fence         uint64 `protobuf:"varint,11,opt,name=fence,proto3" json:"fence,omitempty"`
-	Status        string `protobuf:"bytes,12,opt,name=status,proto3" json:"status,omitempty"` // only in lists: held, free, removing or lost
+	Status        string `protobuf:"bytes,12,opt,name=status,proto3" json:"status,omitempty"`                // only in lists: held, free, removing or lost
+	ByRoot        bool   `protobuf:"varint,13,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // a by_root version has had it, so its files may be another user's
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4336,6 +4345,13 @@ func (x *LocalVolume) GetStatus() string {
 		return x.Status
 	}
 	return ""
+}
+
+func (x *LocalVolume) GetByRoot() bool {
+	if x != nil {
+		return x.ByRoot
+	}
+	return false
 }
 
 // Near are the nodes that hold an input, those with most of it first.
@@ -4571,7 +4587,7 @@ const file_work_proto_rawDesc = "" +
 	"\x06Stages\x12\x16\n" +
 	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
 	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
-	"\abackups\x18\x03 \x03(\rR\abackups\"\x98\x02\n" +
+	"\abackups\x18\x03 \x03(\rR\abackups\"\xb5\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
@@ -4582,7 +4598,8 @@ const file_work_proto_rawDesc = "" +
 	"\bwarnings\x18\a \x03(\tR\bwarnings\x126\n" +
 	"\n" +
 	"delegation\x18\b \x01(\v2\x16.dc.work.v1.DelegationR\n" +
-	"delegation\x1a\x1c\n" +
+	"delegation\x12\x1b\n" +
+	"\tany_local\x18\t \x01(\bR\banyLocal\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\x06\n" +
 	"\x04Task\x12\x14\n" +
@@ -4903,7 +4920,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04line\x18\x01 \x01(\tR\x04line\x12\x14\n" +
 	"\x05mount\x18\x02 \x01(\tR\x05mount\x12\x16\n" +
 	"\x06writer\x18\x03 \x01(\fR\x06writer\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\tR\aversion\"\xe1\x02\n" +
+	"\aversion\x18\x04 \x01(\tR\aversion\"\xfa\x02\n" +
 	"\vLocalVolume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x123\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1d.dc.work.v1.LocalVolume.StateR\x05state\x12\x10\n" +
@@ -4917,7 +4934,8 @@ const file_work_proto_rawDesc = "" +
 	"\x04task\x18\n" +
 	" \x01(\rR\x04task\x12\x14\n" +
 	"\x05fence\x18\v \x01(\x04R\x05fence\x12\x16\n" +
-	"\x06status\x18\f \x01(\tR\x06status\"1\n" +
+	"\x06status\x18\f \x01(\tR\x06status\x12\x17\n" +
+	"\aby_root\x18\r \x01(\bR\x06byRoot\"1\n" +
 	"\x05State\x12\a\n" +
 	"\x03NEW\x10\x00\x12\b\n" +
 	"\x04MADE\x10\x01\x12\v\n" +
