@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -43,8 +44,10 @@ func testDeposedHolder(t *testing.T, writeback file.Switch) {
 			page, err := unix.Mmap(fd, 0, 3, unix.PROT_WRITE, unix.MAP_SHARED)
 			check(t, err)
 			// A fault in Go code could stop the garbage collector, and with it the server in this process.
-			_, err = unix.Getrandom(page, 0)
-			check(t, err)
+			// unix.Getrandom would not do, since it uses the vDSO.
+			if _, _, errno := unix.Syscall(unix.SYS_GETRANDOM, uintptr(unsafe.Pointer(&page[0])), 3, 0); errno != 0 {
+				t.Fatal(errno)
+			}
 			return errors.Join(unix.Msync(page, unix.MS_SYNC), unix.Munmap(page), unix.Fsync(fd))
 		},
 	}
