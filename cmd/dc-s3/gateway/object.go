@@ -11,6 +11,7 @@ import (
 
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3err"
+	"golang.org/x/sync/singleflight"
 	"golang.org/x/sys/unix"
 )
 
@@ -188,12 +189,13 @@ func (r *request) hashOnce(o *object, stamp string) (string, error) {
 	if known, err := loadJSON[digest](o.file, digestXattr); err != nil || known.Stamp == stamp {
 		return known.ETag, err
 	}
+	// The hashing needs a descriptor of its own before this request can end and close o.
 	own := *o
-	hashed := r.store.hashing.DoChan(fmt.Sprintln(o.st.Ino, stamp), func() (_ any, err error) {
-		if own.file, err = own.dup(); err != nil {
-			return "", err
-		}
-		defer own.Close()
+	var err error
+	if own.file, err = o.dup(); err != nil {
+		return "", err
+	}
+	shared := r.store.hashing.DoChan(fmt.Sprintln(o.st.Ino, stamp), func() (any, error) {
 		defer lockThread()()
 		etag, err := own.hash()
 		if err == nil && own.unchanged(stamp) {
@@ -203,6 +205,11 @@ func (r *request) hashOnce(o *object, stamp string) (string, error) {
 		}
 		return etag, err
 	})
+	hashed := make(chan singleflight.Result, 1)
+	go func() {
+		defer own.Close()
+		hashed <- <-shared
+	}()
 	select {
 	case result := <-hashed:
 		return result.Val.(string), result.Err
