@@ -1,9 +1,9 @@
 package fs
 
 import (
-	"bytes"
 	"maps"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/mounts"
 	"missingos/srv/dc"
 )
 
@@ -28,6 +29,7 @@ const (
 	opReadDir   = 28
 	opCreate    = 35
 	opInterrupt = 36
+	opIoctl     = 39
 	opTmpfile   = 51
 
 	cloneDevice = 0x8004e500 // FUSE_DEV_IOC_CLONE
@@ -53,47 +55,96 @@ func borrow(size int) (b []byte, giveBack func()) {
 	return *p, func() { buffers[i].pool.Put(p) }
 }
 
-// A connection serves a FUSE device that somebody else keeps open. Unlike a fuse.Server it can go on where another has stopped, and while it is idle it has
-// neither a thread nor a buffer.
+// A connection serves a FUSE device that somebody else keeps open. Unlike a fuse.Server it can go on where another has
+// stopped.
 type connection struct {
 	device *os.File
 	raw    syscall.RawConn
 	server *fuse.ProtocolServer
+	// blocks says that readers wait in read(2), which is the fastest. Otherwise one waits in Go's poller, and an idle
+	// connection has neither a thread nor a buffer.
+	blocks     bool
+	maxReaders int
+	rootID     uint32               // the caller with this uid or gid is root: see idMap
+	first      func(inherited bool) // see start; nil once it was called
+
 	served sync.WaitGroup
-	files  atomic.Int64         // that are open
-	rootID uint32               // the caller with this uid or gid is root: see idMap
-	first  func(inherited bool) // see start; nil once it was called
+	files  atomic.Int64  // that are open
+	ended  chan struct{} // closed when the kernel has ended the connection
+	end    func()
 
 	mu      sync.Mutex
-	pending map[uint64]struct{}
+	readers int
+	paused  bool
+	pending map[uint64]pendingRequest
+	parked  map[uint64]*parkedRequest
+}
+
+// A pendingRequest is being served.
+type pendingRequest struct {
+	interrupted bool // by the kernel
+	recalled    bool // it was interrupted in order to be parked
 }
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
 
-// connect makes a clone of device: when that is closed, however, the kernel fails what was read from it and not answered.
-func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn, rootID uint32) (*connection, error) {
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-	if err != nil {
+func headerOf(request []byte) *fuse.InHeader { return (*fuse.InHeader)(unsafe.Pointer(&request[0])) }
+
+// connect reads from a clone of device: when that is closed, however, the kernel fails what was read from it and not
+// answered. If an earlier daemon has left its clone, that is used, because only it can answer the parked requests.
+func connect(device int, saved *savedService, server *fuse.ProtocolServer, blocks bool) (c *connection, err error) {
+	var fd int
+	if saved != nil && len(saved.Parked) > 0 {
+		fd = saved.clone
+	} else if fd, err = cloneOf(device); err != nil {
 		return nil, err
 	}
-	if err := unix.IoctlSetPointerInt(fd, cloneDevice, device); err != nil {
+	if err := unix.SetNonblock(fd, !blocks); err != nil {
 		_ = unix.Close(fd)
 		return nil, err
 	}
-	c := &connection{device: os.NewFile(uintptr(fd), "/dev/fuse"), server: server, pending: map[uint64]struct{}{}}
-	c.rootID = rootID
-	if c.raw, err = c.device.SyscallConn(); err != nil {
-		return nil, err
+	c = &connection{
+		device: os.NewFile(uintptr(fd), "/dev/fuse"), server: server, blocks: blocks, maxReaders: 1,
+		ended: make(chan struct{}), pending: map[uint64]pendingRequest{}, parked: map[uint64]*parkedRequest{},
 	}
-	c.pretend(bytesOf(settings)) // the kernel says it once, and the same on every connection
-	return c, nil
+	c.end = sync.OnceFunc(func() { close(c.ended) })
+	if blocks {
+		c.maxReaders = min(max(runtime.GOMAXPROCS(0), 2), 16) + 1
+	}
+	c.raw, err = c.device.SyscallConn()
+	return c, err
 }
 
-// start begins to serve. Before the first request it tells first whether an earlier daemon has served the connection.
-func (c *connection) start(first func(inherited bool)) {
+func cloneOf(device int) (int, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	if err = unix.IoctlSetPointerInt(fd, cloneDevice, device); err != nil {
+		_ = unix.Close(fd)
+	}
+	return fd, err
+}
+
+// start begins to serve, with the requests that an earlier daemon has parked. If first is set, it is told before the
+// first request whether an earlier daemon has served the connection.
+func (c *connection) start(saved *savedService, first func(inherited bool)) {
+	if saved != nil {
+		c.files.Store(saved.Files)
+		for _, p := range saved.Parked {
+			c.replay(p)
+		}
+	}
 	c.first = first
 	c.served.Go(c.serve)
 }
+
+func (c *connection) connected() (is bool) {
+	_ = c.raw.Control(func(fd uintptr) { is = mounts.Connected(int(fd)) })
+	return is
+}
+
+func (c *connection) close() { _ = c.device.Close() } // nothing is buffered
 
 // invalidate is fuse.Server.InodeNotify, which a ProtocolServer cannot send.
 func (c *connection) invalidate(node uint64, off, length int64) fuse.Status {
@@ -103,105 +154,183 @@ func (c *connection) invalidate(node uint64, off, length int64) fuse.Status {
 	}
 	m.header = fuse.OutHeader{Length: uint32(unsafe.Sizeof(m)), Status: -fuse.NOTIFY_INVAL_INODE}
 	m.body = fuse.NotifyInvalInodeOut{Ino: node, Off: off, Length: length}
-	var err error = unix.EBADF
-	_ = c.raw.Control(func(fd uintptr) { _, err = unix.Write(int(fd), bytesOf(&m)) })
-	if err == unix.EINVAL || err == unix.ENODEV { // the task has ended, and its mount with it
+	err := c.send(bytesOf(&m))
+	if err == unix.EINVAL || err == unix.ENODEV { // the mount has ended
 		return fuse.ENOENT
 	}
 	return fuse.ToStatus(err)
 }
 
-// pretend hands the server a request that is not the kernel's.
-func (c *connection) pretend(request []byte) {
-	c.server.HandleRequest([][]byte{request}, [][]byte{make([]byte, 256)})
+func (c *connection) send(message []byte) (err error) {
+	err = unix.EBADF
+	_ = c.raw.Control(func(fd uintptr) { _, err = unix.Write(int(fd), message) })
+	return err
 }
 
-// serve takes one request, and answers it while another goroutine waits for the next.
+// interrupt does what FUSE_INTERRUPT does. It returns false if the server does not know the request, or has
+// interrupted it before.
+func (c *connection) interrupt(unique uint64) bool {
+	request := fuse.InterruptIn{InHeader: fuse.InHeader{Opcode: opInterrupt}, Unique: unique}
+	n, _ := c.server.HandleRequest([][]byte{bytesOf(&request)}, [][]byte{make([]byte, 256)})
+	return n == 0
+}
+
+// serve takes requests and answers them, for as long as there are not enough other readers. The last reader starts
+// another before it answers.
 func (c *connection) serve() {
-	request := c.receive()
-	if request == nil {
-		return
+	for c.beginRead() {
+		request, giveBack := c.receive()
+		if request != nil && c.first != nil {
+			c.first(headerOf(request).Opcode != opInit)
+			c.first = nil
+		}
+		wanted, last := c.endRead(request)
+		if request == nil {
+			return
+		}
+		if last {
+			c.served.Go(c.serve)
+		}
+		if wanted {
+			c.answer(request)
+		}
+		giveBack()
 	}
-	h := (*fuse.InHeader)(unsafe.Pointer(&request[0]))
-	if c.first != nil {
-		c.first(h.Opcode != opInit)
-		c.first = nil
+}
+
+func (c *connection) beginRead() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.paused || c.readers == c.maxReaders {
+		return false
 	}
+	c.readers++
+	return true
+}
+
+// endRead tells whether the request is to be served, and whether no other reader is left.
+func (c *connection) endRead(request []byte) (wanted, last bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.readers--
+	return request != nil && c.admitLocked(headerOf(request)), c.readers == 0
+}
+
+// admitLocked notes a request as pending, unless it only interrupts a parked one.
+func (c *connection) admitLocked(h *fuse.InHeader) bool {
+	if h.Opcode == opInterrupt {
+		unique := (*fuse.InterruptIn)(unsafe.Pointer(h)).Unique
+		if p := c.parked[unique]; p != nil {
+			p.Interrupted = true
+			return false
+		}
+		if p, ok := c.pending[unique]; ok {
+			p.interrupted = true
+			c.pending[unique] = p
+		}
+	}
+	c.pending[h.Unique] = pendingRequest{}
+	return true
+}
+
+// answer serves a pending request.
+func (c *connection) answer(request []byte) {
+	h := headerOf(request)
 	if h.Uid == c.rootID {
 		h.Uid = 0
 	}
 	if h.Gid == c.rootID {
 		h.Gid = 0
 	}
-	c.mu.Lock()
-	c.pending[h.Unique] = struct{}{}
-	c.mu.Unlock()
-	c.served.Go(c.serve)
 	size := headerBytes
 	switch h.Opcode {
 	case opRead, opReadDir:
 		size += int((*fuse.ReadIn)(unsafe.Pointer(h)).Size)
 	case opGetXattr, opListXattr:
 		size += int((*fuse.GetXAttrIn)(unsafe.Pointer(h)).Size)
+	case opIoctl:
+		size += int((*fuse.IoctlIn)(unsafe.Pointer(h)).OutSize)
 	}
 	answer, giveBack := borrow(size)
 	defer giveBack()
+	out := (*fuse.OutHeader)(unsafe.Pointer(&answer[0]))
 	n, st := c.server.HandleRequest([][]byte{request}, [][]byte{answer})
 	if st != fuse.OK {
-		n = copy(answer, bytesOf(&fuse.OutHeader{Length: uint32(unsafe.Sizeof(fuse.OutHeader{})), Status: -int32(st), Unique: h.Unique}))
+		*out = fuse.OutHeader{Length: uint32(unsafe.Sizeof(*out)), Status: -int32(st), Unique: h.Unique}
+		n = int(out.Length)
 	}
 	switch h.Opcode {
 	case opOpen, opCreate, opTmpfile:
-		if (*fuse.OutHeader)(unsafe.Pointer(&answer[0])).Status == 0 {
+		if out.Status == 0 {
 			c.files.Add(1)
 		}
 	case opRelease:
 		c.files.Add(-1)
 	}
-	if n > 0 { // it fails if nobody waits for it any more
-		_ = c.raw.Control(func(fd uintptr) { _, _ = unix.Write(int(fd), answer[:n]) })
+	if n > 0 && out.Status == -int32(fuse.EINTR) && c.park(request) {
+		return
+	}
+	if n > 0 {
+		_ = c.send(answer[:n]) // it fails if nobody waits for it any more
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.pending, h.Unique)
 }
 
-// receive gives nil when the connection has ended, or is being left.
-func (c *connection) receive() (request []byte) {
-	_ = c.raw.Read(func(fd uintptr) bool {
-		buf, giveBack := borrow(maxWriteBytes + headerBytes)
-		defer giveBack()
-		n, err := unix.Read(int(fd), buf)
-		for err == unix.EINTR || err == unix.ENOENT {
-			n, err = unix.Read(int(fd), buf)
+// receive gives nil when the connection has ended, or is paused.
+func (c *connection) receive() (request []byte, giveBack func()) {
+	read := func(fd uintptr) (done bool) {
+		buf, giveBuf := borrow(maxWriteBytes + headerBytes)
+		n, err := readRequest(int(fd), buf)
+		if n > 32*headerBytes { // not worth a copy, which only keeps waiting requests from holding large buffers
+			request, giveBack = buf[:n], giveBuf
+			return true
 		}
+		defer giveBuf()
 		if n > 0 {
-			request = bytes.Clone(buf[:n])
+			request, giveBack = borrow(n)
+			request = request[:copy(request, buf[:n])]
+		} else if err != unix.EAGAIN {
+			c.end()
 		}
 		return err != unix.EAGAIN
-	})
-	return request
+	}
+	if c.blocks { // Read would let in one reader at a time
+		_ = c.raw.Control(func(fd uintptr) { read(fd) })
+	} else {
+		_ = c.raw.Read(read)
+	}
+	return request, giveBack
+}
+
+func readRequest(device int, buf []byte) (n int, err error) {
+	for {
+		if n, err = unix.Read(device, buf); err != unix.EINTR && err != unix.ENOENT {
+			return n, err
+		}
+	}
 }
 
 // stop takes no more requests, and interrupts those that block.
 func (c *connection) stop() {
-	_ = c.device.SetReadDeadline(time.Now())
+	c.pause()
 	done := make(chan struct{})
 	go func() {
 		c.served.Wait()
 		close(done)
 	}()
 	for {
-		select {
-		case <-done:
-			return
-		case <-time.After(20 * time.Millisecond):
-		}
 		c.mu.Lock()
 		pending := slices.Collect(maps.Keys(c.pending))
 		c.mu.Unlock()
 		for _, unique := range pending {
-			c.pretend(bytesOf(&fuse.InterruptIn{InHeader: fuse.InHeader{Opcode: opInterrupt}, Unique: unique}))
+			c.interrupt(unique)
+		}
+		select {
+		case <-done:
+			return
+		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -6,8 +6,8 @@ import (
 )
 
 // deadHandles notices when a task uses a descriptor that an earlier daemon gave out, and that no other can serve: one
-// of a synthetic file or of a snapshot. Closing it is no use. The files of /dc/data are opened again by their own
-// server.
+// of a snapshot, or of a synthetic file that could not be resumed. Closing it is no use. The files of /dc/data are
+// opened again by their own server.
 type deadHandles struct {
 	fuse.RawFileSystem
 	dispatch *dispatch
@@ -17,7 +17,7 @@ type deadHandles struct {
 
 func (d *deadHandles) check(node, fh uint64, st fuse.Status) fuse.Status {
 	dead := st == fuse.EBADF || st == fuse.Status(unix.ESTALE)
-	if dead && fh < d.below && d.dispatch.of(node) != d.dispatch.data {
+	if dead && fh < d.below && d.dispatch.of(node) != d.dispatch.data && !d.dispatch.synth.HasHandle(fh) {
 		d.used()
 	}
 	return st

@@ -1,17 +1,17 @@
 package fs
 
 import (
+	"context"
+	"crypto/rand"
 	"encoding/json"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
 	"missingos/srv/dc/work"
@@ -22,6 +22,9 @@ type legacy struct {
 	Handles  map[uint64]uint32
 	Writable map[uint64]uint64
 	Crashed  bool // some daemon has served the connection and left nothing
+	// Saved names the open files in the handover.State, if they were left there instead of being closed.
+	Saved string   `json:",omitempty"`
+	Tied  []uint64 `json:",omitempty"` // the handles among those that the task must not lose unnoticed
 }
 
 // A kernelCacher lets the kernel cache its answers on a task's connection. datafs.FS is one, and describes the methods.
@@ -47,6 +50,11 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if !handedOver {
 		state = legacy{Writable: map[uint64]uint64{}, Crashed: true}
 	}
+	saved, tied := takeService(m.cfg.Inherited, state.Saved), state.Tied
+	if state.Saved != "" && saved == nil {
+		handedOver, state.Crashed = false, true
+	}
+	state.Saved, state.Tied = "", nil
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
 	door.SetAuth(synth.AuthConfig{Auth: m.cfg.Auth, Worker: m.cfg.Worker})
 	m.dog.guard(door)
@@ -83,38 +91,81 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		tree = &idMap{tree, g.RootID}
 	}
 	options := mountOptions(m.cfg, m.log)
-	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[tied]bool{}}
+	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[uint64]bool{}}
 	traced := newTracer(t, m.cfg.Spans, door, d.synth)
 	traced.guest = g
-	c, err := connect(device, fuse.NewProtocolServer(traced, options), m.server.KernelSettings(), g.RootID)
+	server := fuse.NewProtocolServer(traced, options)
+	negotiate(server, m.device.Request) // the kernel says it once, and the same on every connection
+	c, err := connect(device, saved, server, false)
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	s := &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced), task}
-	c.start(func(inherited bool) {
+	c.rootID = g.RootID
+	s := &Served{
+		mounted: m, service: &service{dispatch: d, door: door, connection: c}, timers: timers, leave: leave,
+		state: state, tracer: traced, ties: t, unlist: m.views.add(d, traced), task: task,
+		section: m.cfg.Table.Section(ownerOf(g.Attempt)),
+	}
+	if m.ties.Store(t, nil); m.restart.Load().keepsLocks() {
+		t.loosen()
+	}
+	kept := true
+	for _, handle := range tied {
+		kept = kept && saved != nil && t.hold(handle)
+	}
+	if !kept {
+		s.loseDescriptor()
+	}
+	attach := func(inherited bool) {
 		s.state.Crashed = inherited && state.Crashed
-		if data, ok := d.data.(kernelCacher); ok {
-			data.Attach(m.server.KernelSettings(), c.invalidate, inherited, s.state.Crashed)
+		s.service.attach(m.device.settings(), inherited, s.state.Crashed)
+	}
+	if saved != nil {
+		attach(true)
+		attach = nil
+	}
+	s.service.resume(saved, s.section, m.cfg.Inherited, func(handle uint64) {
+		if t.holds(handle) {
+			s.loseDescriptor()
 		}
 	})
+	c.start(saved, attach)
 	return s, nil
+}
+
+// ownerOf names the records of a task in the handover.Table.
+func ownerOf(a *work.Attempt) string {
+	if a == nil {
+		return "task"
+	}
+	return "task " + a.Name()
 }
 
 // Served is the tree of a task.
 type Served struct {
-	connection *connection
-	door       *synth.Door
-	timers     *atomic.Pointer[suspend.Timers]
-	synth      *synth.Server
-	leave      func() map[uint64]uint32
-	state      legacy
-	tracer     *tracer
-	unlist     func()
-	task       taskServer // nil without /dc/data
+	mounted *Mounted
+	service *service
+	timers  *atomic.Pointer[suspend.Timers]
+	leave   func() map[uint64]uint32
+	state   legacy
+	tracer  *tracer
+	ties    *ties
+	section *handover.Section
+	unlist  func()
+	task    taskServer // nil without /dc/data
+}
+
+func (s *Served) loseDescriptor() {
+	if s.task != nil {
+		s.task.LoseDescriptor()
+	}
 }
 
 // SetAttempt says which attempt of a task uses the tree from now on. Nil, also after Close, says that it has ended.
 func (s *Served) SetAttempt(a *work.Attempt) {
+	if a != nil {
+		s.section.SetOwner(ownerOf(a))
+	}
 	if s.task != nil {
 		s.task.SetAttempt(a)
 	}
@@ -122,7 +173,7 @@ func (s *Served) SetAttempt(a *work.Attempt) {
 
 // SetLease says until when that task may change files, as a time since boot.
 func (s *Served) SetLease(deadline time.Duration) {
-	s.door.SetLease(deadline)
+	s.service.door.SetLease(deadline)
 	if s.task != nil {
 		s.task.SetLease(deadline)
 	}
@@ -135,71 +186,29 @@ func (s *Served) SetTask(t *span.Task) { s.tracer.task.Store(t) }
 func (s *Served) SetTimers(t *suspend.Timers) { s.timers.Store(t) }
 
 // Idle tells whether every file that was opened has been released, and so has had all its effects.
-func (s *Served) Idle() bool { return s.connection.files.Load() == 0 }
+func (s *Served) Idle() bool { return s.service.connection.files.Load() == 0 }
 
-// Close ends the service, and gives what the next daemon needs to go on with it.
+// Close ends the service, and gives what the next daemon needs to go on with it. After [Mounted.BeginRestart] the
+// task's open files are saved instead of being closed.
 func (s *Served) Close() (left []byte) {
-	s.door.EndWaits()
+	c := s.service.connection
+	s.mounted.ties.Delete(s.ties)
 	s.unlist()
-	s.connection.stop()
-	defer s.connection.device.Close() // leave notifies the kernel
-	s.state.Handles = s.leave()       // first: it may have been written under a lock of /dc/lock
-	s.synth.Close()
+	defer c.close() // leave notifies the kernel
+	if r := s.mounted.restart.Load(); r != nil && c.connected() {
+		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
+		defer cancel()
+		s.state.Saved, s.state.Handles = "task "+rand.Text(), nil
+		if err := s.service.suspend(ctx, r.next, s.state.Saved); err != nil {
+			s.mounted.log.Warn("cannot keep the open files of a task", "err", err)
+		}
+		s.state.Tied = s.ties.handles()
+	} else {
+		s.service.door.EndWaits()
+		c.stop()
+		s.state.Handles = s.leave() // first: it may have been written under a lock of /dc/lock
+		s.service.synth.Close()
+	}
 	left, _ = json.Marshal(s.state)
 	return left
-}
-
-// ties tells when a task has something that ends with this daemon without its noticing: a lock, or a file of /dc/lock that may be ephemeral.
-type ties struct {
-	fuse.RawFileSystem
-	synth *synth.Server
-	tie   func(bool) error
-
-	mu   sync.Mutex
-	held map[tied]bool
-}
-
-type tied struct{ node, handle uint64 }
-
-func (t *ties) hold(node, handle uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.held) == 0 && t.tie(true) != nil {
-		return false
-	}
-	t.held[tied{node, handle}] = true
-	return true
-}
-
-func (t *ties) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.NodeId, in.Fh) {
-		return fuse.Status(unix.ENOLCK)
-	}
-	return t.RawFileSystem.SetLk(cancel, in)
-}
-
-func (t *ties) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.NodeId, in.Fh) {
-		return fuse.Status(unix.ENOLCK)
-	}
-	return t.RawFileSystem.SetLkw(cancel, in)
-}
-
-func (t *ties) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	st := t.RawFileSystem.Create(cancel, in, name, out)
-	if st == fuse.OK && strings.HasPrefix(t.synth.Key(out.NodeId), "lock/") && !t.hold(out.NodeId, out.Fh) {
-		return fuse.EIO // the connection is being closed, and the file with it
-	}
-	return st
-}
-
-func (t *ties) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
-	t.RawFileSystem.Release(cancel, in)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if h := (tied{in.NodeId, in.Fh}); t.held[h] {
-		if delete(t.held, h); len(t.held) == 0 {
-			_ = t.tie(false)
-		}
-	}
 }

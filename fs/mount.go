@@ -7,17 +7,18 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"strconv"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/fusecheck"
+	"missingos/fs/internal/mounts"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
 )
@@ -61,25 +62,38 @@ type Config struct {
 	Worker bool
 	// Spans records the requests of the mount and of tasks. Optional.
 	Spans *span.Recorder
+
+	// Earlier is the mount of an earlier daemon, which is served on if possible and otherwise removed. Optional.
+	Earlier *Device
+	// Inherited is what that daemon has left at a planned restart, also of its tasks' connections. Optional.
+	Inherited *handover.State
+	// Table records the directories and open files that can be found again after a crash. Optional.
+	Table *handover.Table
 }
 
 const (
 	maxWriteBytes = 1 * dc.MiB
 	maxBackground = 64
 	rootTTL       = 100 * time.Millisecond // short: for so long stat(2) takes the mount of a killed daemon for alive
-	typeName      = "dc"                   // mounts show as type fuse.dc
 )
 
 // Mounted is an attached tree.
 type Mounted struct {
 	cfg    Config
 	path   string
-	server *fuse.Server
-	synth  *synth.Server
+	device Device
+	own    *service
 	dog    *watchdog
 	views  views
 	log    *slog.Logger
 	done   chan struct{} // closed when the last request has been served
+
+	closing sync.Mutex
+	closed  bool // the device is
+
+	suspended chan struct{}           // closed by Suspend
+	restart   atomic.Pointer[restart] // set by BeginRestart
+	ties      sync.Map                // the *ties of the tasks' connections, as keys
 
 	firstHandle uint64 // lower numbers were given out by an earlier daemon
 }
@@ -91,57 +105,81 @@ func Mount(cfg Config) (*Mounted, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	path, err := prepare(cfg.Mountpoint, log)
-	if err != nil {
-		return nil, err
-	}
 	door := cfg.Door
 	if door == nil {
 		door = synth.NewDoor(cfg.Node, log)
 	}
 	door.SetAuth(synth.AuthConfig{Auth: cfg.Auth, HostTask: cfg.HostTask, Worker: cfg.Worker})
 	door.Timers, cfg.Door = cfg.HostTimers, door
-	dog := newWatchdog(cfg, log)
-	dog.guard(door)
+	m := &Mounted{
+		cfg: cfg, dog: newWatchdog(cfg, log), log: log, done: make(chan struct{}), suspended: make(chan struct{}),
+		firstHandle: synth.FirstNumber(),
+	}
+	m.dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))
-	tree := &dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: dog, rootTTL: rootTTL}
+	tree := &dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: m.dog, rootTTL: rootTTL}
 	traced := newTracer(tree, cfg.Spans, door, files)
-	server, err := fuse.NewServer(traced, path, mountOptions(cfg, log))
+	server := fuse.NewProtocolServer(traced, mountOptions(cfg, log))
+	inherited := cfg.Earlier != nil && m.takeOver(*cfg.Earlier, server)
+	if !inherited {
+		if err := m.attach(server); err != nil {
+			return nil, err
+		}
+	}
+	m.path, m.own = m.device.Path, &service{dispatch: tree, door: door}
+	var saved *savedService
+	if inherited {
+		saved = takeService(cfg.Inherited, ownName)
+	}
+	c, err := connect(m.device.FD, saved, server, true)
 	if err != nil {
-		return nil, dc.Errorf(dc.Unavailable, "mount", path, "%w", fusecheck.Explain(path, err))
+		m.device.remove()
+		return nil, dc.Errorf(dc.Internal, "mount", m.path, "%w", err)
 	}
-	if err := keepFromChildren(); err != nil {
-		log.Warn("child processes inherit the mount's descriptor", "err", err)
-	}
-	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, dog: dog, log: log, done: make(chan struct{})}
-	m.firstHandle = synth.FirstNumber()
+	m.own.connection = c
 	m.views.add(tree, traced)
+	m.own.attach(m.device.settings(), inherited, inherited && (saved == nil || saved.Crashed))
+	section := cfg.Table.Section(ownName)
+	if !inherited {
+		section.Clear()
+	}
+	m.own.resume(saved, section, cfg.Inherited, nil)
+	c.start(saved, nil)
 	go m.serve()
-	if err := server.WaitMount(); err != nil {
+	if inherited {
+		log.Info("took the mount over", "path", m.path, "open_files_kept", saved != nil)
+		return m, nil
+	}
+	if err := refusePolls(m.path); err != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
 		defer cancel()
-		return nil, errors.Join(dc.Errorf(dc.Internal, "mount", path, "%w", err), m.Unmount(ctx))
+		return nil, errors.Join(dc.Errorf(dc.Internal, "mount", m.path, "%w", err), m.Unmount(ctx))
 	}
-	log.Info("mounted", "path", path)
+	log.Info("mounted", "path", m.path)
 	if err := fusecheck.Timeout(); err != nil {
 		log.Warn("FUSE requests have a timeout on this machine", "err", err)
 	}
 	return m, nil
 }
 
-// serve answers requests, under the watchdog, until the connection has ended and the last is answered.
+// serve runs the watchdog until the connection has ended and the last request is answered, or until it is suspended.
 func (m *Mounted) serve() {
 	defer close(m.done)
-	var conn aborter
-	if dev, ok := deviceOf(m.path); ok {
-		conn = openAborter(dev)
-	}
+	defer m.closeDevice()
+	conn := openAborter(m.device.Connection)
 	defer conn.close()
 	served := make(chan struct{})
 	var watching sync.WaitGroup
 	watching.Go(func() { m.dog.run(served, func() { m.giveUp(conn) }) })
-	m.server.Serve()
-	m.synth.Close()
+	select {
+	case <-m.suspended:
+	case <-m.own.connection.ended:
+		m.cfg.Door.EndWaits()
+		m.own.connection.stop()
+		m.own.OnUnmount()
+		m.own.synth.Close()
+	}
+	m.own.connection.close()
 	close(served)
 	watching.Wait()
 }
@@ -157,39 +195,11 @@ func (m *Mounted) giveUp(conn aborter) {
 	}
 }
 
-// keepFromChildren marks the descriptors of /dev/fuse close-on-exec, which go-fuse's direct mount leaves out. A child that
-// inherits one keeps the connection alive when this process is killed, and everything that waits for an answer then waits for ever.
-func keepFromChildren() error {
-	entries, err := os.ReadDir("/proc/self/fd")
-	if err != nil {
-		return err
-	}
-	for _, e := range entries {
-		target, err := os.Readlink(filepath.Join("/proc/self/fd", e.Name()))
-		if err != nil || target != "/dev/fuse" {
-			continue // gone meanwhile (the directory's own descriptor), or another file
-		}
-		fd, err := strconv.Atoi(e.Name())
-		if err != nil {
-			return err
-		}
-		unix.CloseOnExec(fd)
-	}
-	return nil
-}
-
 func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
-	asRoot := os.Geteuid() == 0
 	o := &fuse.MountOptions{
-		AllowOther:         asRoot, // others need user_allow_other in /etc/fuse.conf
-		DirectMount:        asRoot,
-		Options:            []string{"default_permissions"},
-		FsName:             typeName,
-		Name:               typeName,
 		MaxWrite:           maxWriteBytes,
 		MaxBackground:      maxBackground,
 		EnableLocks:        true,
-		DisableSplice:      true, // all that is read is in memory; go-fuse would fill a pipe with each answer's header before it finds out
 		DisableReadDirPlus: true, // names are promised by Lookup alone, and a task's grants see every node there
 		// A handle learns from its Open that it replaces its file, instead of from a later call that names no handle.
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_DONT_MASK | fuse.CAP_DIRECT_IO_ALLOW_MMAP,
@@ -209,7 +219,7 @@ func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
 // Path is the mount point, absolute and without symbolic links.
 func (m *Mounted) Path() string { return m.path }
 
-// Done is closed when the tree is detached, by Unmount or from outside, and everything of it has ended.
+// Done is closed when the tree is detached, by Unmount or from outside, or is suspended, and everything of it has ended.
 func (m *Mounted) Done() <-chan struct{} { return m.done }
 
 // Unmount detaches the tree and waits until all its goroutines have ended, at most as long as ctx lasts. While somebody holds
@@ -221,18 +231,18 @@ func (m *Mounted) Unmount(ctx context.Context) error {
 	default:
 	}
 	m.cfg.Door.EndWaits()
-	dev, mounted := deviceOf(m.path)
+	dev, mounted := mounts.ConnectionAt(m.path)
 	if !mounted {
 		return m.wait(ctx, aborter{})
 	}
 	conn := openAborter(dev)
 	defer conn.close()
-	err := unmount(m.path, false)
+	err := mounts.Unmount(m.path, false)
 	if err == nil {
 		return m.wait(ctx, conn)
 	}
 	m.log.Info("mount is in use, cutting it off", "path", m.path, "err", err)
-	if err := unmount(m.path, true); err != nil {
+	if err := mounts.Unmount(m.path, true); err != nil {
 		return dc.Errorf(dc.Busy, "unmount", m.path, "%w", err)
 	}
 	if err := conn.abort(); err != nil {
@@ -274,21 +284,21 @@ func prepare(path string, log *slog.Logger) (string, error) {
 	}
 	const tries = 8 // several daemons may have died here
 	for range tries {
-		at, ok, err := mountAt(path)
+		at, ok, err := mounts.At(path)
 		if err != nil {
 			return "", err
 		}
 		if !ok {
 			return path, emptyDir(path)
 		}
-		if at.fstype != "fuse."+typeName {
-			return "", dc.Errorf(dc.Busy, "mount", path, "a file system of type %s (%s) is mounted there; choose another mount point", at.fstype, at.source)
+		if !at.Ours() {
+			return "", dc.Errorf(dc.Busy, "mount", path, "a file system of type %s (%s) is mounted there; choose another mount point", at.Type, at.Source)
 		}
 		if alive(path) {
 			return "", dc.Errorf(dc.Busy, "mount", path, "a running daemon is mounted there; stop it first, or choose another mount point")
 		}
 		log.Info("removing the stale mount of a daemon that is gone", "path", path)
-		if err := unmount(path, true); err != nil {
+		if err := mounts.Unmount(path, true); err != nil {
 			return "", dc.Errorf(dc.Busy, "mount", path, "the mount of a daemon that is gone cannot be removed: %w; try: fusermount3 -uz %s", err, path)
 		}
 	}
@@ -345,43 +355,3 @@ func alive(path string) bool {
 }
 
 const probeTimeout = 3 * time.Second
-
-// A mountEntry is a line of /proc/self/mountinfo, proc(5).
-type mountEntry struct {
-	dev    string // the number of its connection, for FUSE
-	path   string
-	fstype string
-	source string
-}
-
-// mountAt finds the mount on top at path.
-func mountAt(path string) (at mountEntry, ok bool, err error) {
-	table, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return mountEntry{}, false, dc.Errorf(dc.Internal, "mount", path, "%w", err)
-	}
-	for line := range strings.Lines(string(table)) {
-		if e, valid := parseMount(line); valid && e.path == path {
-			at, ok = e, true
-		}
-	}
-	return at, ok, nil
-}
-
-func parseMount(line string) (mountEntry, bool) {
-	before, after, ok := strings.Cut(strings.TrimSpace(line), " - ")
-	front, back := strings.Fields(before), strings.Fields(after)
-	if !ok || len(front) < 5 || len(back) < 2 {
-		return mountEntry{}, false
-	}
-	_, minor, _ := strings.Cut(front[2], ":")
-	return mountEntry{dev: minor, path: unescape.Replace(front[4]), fstype: back[0], source: unescape.Replace(back[1])}, true
-}
-
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
-// deviceOf is the number of the FUSE connection mounted at path.
-func deviceOf(path string) (dev string, ok bool) {
-	at, ok, err := mountAt(path)
-	return at.dev, ok && err == nil && at.fstype == "fuse."+typeName
-}

@@ -2,7 +2,6 @@ package fs
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 
@@ -12,49 +11,6 @@ import (
 )
 
 const connections = "/sys/fs/fuse/connections"
-
-// unmount detaches what is mounted at path; lazily, it goes out of sight at once and away when its last user is gone.
-func unmount(path string, lazy bool) error {
-	flags := unix.UMOUNT_NOFOLLOW
-	if lazy {
-		flags |= unix.MNT_DETACH
-	}
-	err := unix.Unmount(path, flags)
-	if err == nil || !errors.Is(err, unix.EPERM) {
-		return err
-	}
-	return fusermount(path, lazy)
-}
-
-// fusermount unmounts for an ordinary user, which takes a set-uid helper.
-func fusermount(path string, lazy bool) error {
-	option := "-u"
-	if lazy {
-		option = "-uz"
-	}
-	var last error
-	for _, bin := range []string{"/usr/bin/fusermount3", "/bin/fusermount3", "/usr/bin/fusermount", "/bin/fusermount"} {
-		null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
-		if err != nil {
-			return err
-		}
-		p, err := os.StartProcess(bin, []string{filepath.Base(bin), option, path}, &os.ProcAttr{Files: []*os.File{null, null, null}})
-		_ = null.Close()
-		if err != nil {
-			last = err
-			continue
-		}
-		state, err := p.Wait()
-		if err != nil {
-			return err
-		}
-		if !state.Success() {
-			return fmt.Errorf("%s %s: %s", filepath.Base(bin), option, state)
-		}
-		return nil
-	}
-	return last
-}
 
 // An aborter can cut one FUSE connection. It is made while that is mounted: afterwards its number may be another mount's.
 type aborter struct {

@@ -154,3 +154,15 @@ func (w *watchdog) blocked() (list []blockedRequest) {
 	}
 	return list
 }
+
+// waitsOf lists the requests of one connection that have no deadline.
+func (w *watchdog) waitsOf(door *synth.Door) (uniques []uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for h, r := range w.requests {
+		if r.waits && r.door == door {
+			uniques = append(uniques, h.Unique)
+		}
+	}
+	return uniques
+}

@@ -1,10 +1,10 @@
-// Command dc-shim owns one task of a job; see package shim. dcd starts it.
+// Command dc-shim owns one task of a job (package shim), or keeps the node's mount (package keeper). dcd starts it.
 package main
 
 import (
 	"os"
 
-	"missingos/scheduler/driver/shim"
+	"missingos/fs/keeper"
 )
 
-func main() { os.Exit(shim.Main()) }
+func main() { os.Exit(keeper.ShimMain()) }

@@ -11,7 +11,7 @@ import (
 	"os"
 	"strings"
 
-	"missingos/scheduler/driver/shim"
+	"missingos/fs/keeper"
 	"missingos/srv/backup/store"
 	"missingos/srv/dc/units"
 	"missingos/srv/node"
@@ -21,7 +21,7 @@ const defaultDir = "/var/lib/dc"
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "shim" { // a task's own process, started by the daemon: nothing else may run in it before
-		os.Exit(shim.Main())
+		os.Exit(keeper.ShimMain())
 	}
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -191,7 +191,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
 		Advertise: f.advertise, Peers: *peers,
-		Shim: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
+		Shim: shimCommand(), Keeper: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})
 }

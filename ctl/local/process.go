@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/keeper"
 	"missingos/srv/dc/retry"
 )
 
@@ -178,7 +179,7 @@ func (c *Cluster) Down(ctx context.Context) error {
 	}
 	err = g.Wait()
 	for n := 1; n <= c.Nodes(); n++ {
-		err = errors.Join(err, detach(c.Mount(n)))
+		err = errors.Join(err, keeper.Quit(c.NodeDir(n)), detach(c.Mount(n)))
 	}
 	return err
 }

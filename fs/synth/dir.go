@@ -17,6 +17,7 @@ import (
 // Positions are ordinals: 1 is after ".", 2 after "..", n+2 after the n-th child.
 type dirHandle struct {
 	dir     Dir
+	node    uint64
 	by      *Opener
 	release func() // of a [DirOpener]; nil for other directories
 
@@ -49,7 +50,7 @@ type DirOpener interface {
 
 // OpenDir implements fuse.RawFileSystem.
 func (s *Server) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	d, at, st := s.dir(in.NodeId)
+	d, at, st := s.dir(&in.InHeader, in.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -60,10 +61,7 @@ func (s *Server) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Open
 		return s.door.Status(ctx, err)
 	}
 	s.settle(ctx, d.Key())
-	h := &dirHandle{dir: d, by: by, stride: 1}
-	if o, ok := d.(DirOpener); ok {
-		h.dir, h.release = o.OpenDir(ctx)
-	}
+	h := newDirHandle(ctx, d, in.NodeId, by)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastHandle++
@@ -72,8 +70,18 @@ func (s *Server) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Open
 	return fuse.OK
 }
 
+func newDirHandle(ctx context.Context, d Dir, node uint64, by *Opener) *dirHandle {
+	h := &dirHandle{dir: d, node: node, by: by, stride: 1}
+	if o, ok := d.(DirOpener); ok {
+		h.dir, h.release = o.OpenDir(ctx)
+	}
+	return h
+}
+
 // ReleaseDir implements fuse.RawFileSystem.
 func (s *Server) ReleaseDir(in *fuse.ReleaseIn) {
+	s.awaitResumed(nil, in.Fh)
+	s.forgetLost(in.Fh)
 	s.mu.Lock()
 	h := s.dirs[in.Fh]
 	delete(s.dirs, in.Fh)
@@ -98,11 +106,9 @@ func (s *Server) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 }
 
 func (s *Server) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.DirEntry) bool) fuse.Status {
-	s.mu.Lock()
-	d, ok := s.dirs[in.Fh]
-	s.mu.Unlock()
-	if !ok {
-		return fuse.EBADF
+	d, st := s.openDir(cancel, in)
+	if st != fuse.OK {
+		return st
 	}
 	ctx, done, err := d.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()

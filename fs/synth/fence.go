@@ -76,6 +76,7 @@ func (s *Server) setFence(h *fuse.InHeader, value []byte) error {
 	if err != nil {
 		return err
 	}
+	s.awaitAllResumed()
 	s.mu.Lock()
 	var of []*open
 	e := s.nodes[h.NodeId]
@@ -92,6 +93,7 @@ func (s *Server) setFence(h *fuse.InHeader, value []byte) error {
 	}
 	for _, o := range mine {
 		o.fence.Store(&f)
+		s.record(o)
 	}
 	return nil
 }

@@ -84,7 +84,7 @@ func (s *Server) WantedLock(in *fuse.LkIn) ClusterLock {
 
 // NodePath returns the path below /dc by which the policy judges a node. It is empty if the mount does not know it.
 func (s *Server) NodePath(id uint64) string {
-	if t, _ := s.target(id); !t.unknown {
+	if t, _, _ := s.known(id); !t.unknown {
 		return t.path
 	}
 	return ""

@@ -11,7 +11,7 @@ import (
 
 // Open implements fuse.RawFileSystem.
 func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	at, st := s.target(in.NodeId)
+	at, st := s.target(&in.InHeader, in.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -46,6 +46,7 @@ func (s *Server) opened(
 	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32, out *fuse.OpenOut,
 ) {
 	fh, o := s.addHandle(h, by, node, key, in, flags)
+	s.record(o)
 	*out = fuse.OpenOut{Fh: fh, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES}
 	if o.stream && o.replay == nil && !ownsOffsets(h) {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
@@ -54,10 +55,11 @@ func (s *Server) opened(
 
 // Read implements fuse.RawFileSystem. A read of a stream may block for ever.
 func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return nil, fuse.EBADF
+	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return nil, st
 	}
+	defer s.record(o)
 	r, ok := o.h.(Reader)
 	if !ok {
 		return nil, fuse.EINVAL
@@ -94,10 +96,11 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 
 // Write implements fuse.RawFileSystem.
 func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return 0, fuse.EBADF
+	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return 0, st
 	}
+	defer s.record(o)
 	w, ok := o.h.(Writer)
 	if !ok {
 		return 0, fuse.EINVAL
@@ -122,10 +125,14 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 
 // Flush implements fuse.RawFileSystem: a descriptor of the file was closed, by anybody who had it. Nothing interrupts it.
 func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return fuse.EBADF
+	if s.lostHarmlessly(in.Fh) {
+		return fuse.OK
 	}
+	o, st := s.openFile(nil, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return st
+	}
+	defer s.record(o)
 	ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer done()
 	if refused != nil {
@@ -149,8 +156,11 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 
 // Release implements fuse.RawFileSystem: nobody has the file open through this handle any more.
 func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
+	s.awaitResumed(nil, in.Fh)
+	s.records.Remove(in.Fh)
 	o, ok := s.handle(in.Fh)
 	if !ok {
+		s.forgetLost(in.Fh)
 		return
 	}
 	if c, ok := o.h.(Closer); ok {
@@ -180,9 +190,9 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 
 // Fsync implements fuse.RawFileSystem: what write(2) returned for is durable already, unless the handle is a [Syncer].
 func (s *Server) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return fuse.EBADF
+	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return st
 	}
 	syncer, ok := o.h.(Syncer)
 	if !ok {
@@ -201,7 +211,7 @@ func (s *Server) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.Lseek
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	var a fuse.AttrOut
-	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
+	if st := s.attr(ctx, &in.InHeader, &a, stat); st != fuse.OK {
 		return st
 	}
 	switch {

@@ -60,9 +60,9 @@ type Held struct {
 
 // GetLk implements fuse.RawFileSystem. A [Locker] that is no [Asker] cannot be asked: its files answer that the lock is free.
 func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return fuse.EBADF
+	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return st
 	}
 	ctx, done, err := o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
@@ -120,9 +120,9 @@ func (s *Server) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 
 // setLock waits for the lock if timeout is 0. An opener that is refused can still give its lock up.
 func (s *Server) setLock(cancel <-chan struct{}, in *fuse.LkIn, timeout time.Duration) fuse.Status {
-	o, ok := s.handle(in.Fh)
-	if !ok {
-		return fuse.EBADF
+	o, st := s.openFile(cancel, &in.InHeader, in.Fh)
+	if st != fuse.OK {
+		return st
 	}
 	ctx, done, err := o.by.Context(cancel, &in.InHeader, timeout)
 	defer done()
@@ -154,6 +154,8 @@ func (s *Server) lock(ctx context.Context, o *open, in *fuse.LkIn, wait bool) fu
 	} else {
 		s.noteLock(o)
 		o.locker.Note(in)
+		o.locked.Store(true)
+		s.record(o)
 	}
 	if h, ok := o.h.(RangeLocker); ok && typ == unix.F_UNLCK {
 		return s.door.Status(ctx, h.UnlockRange(ctx, l))

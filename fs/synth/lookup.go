@@ -14,7 +14,7 @@ import (
 
 // Lookup implements fuse.RawFileSystem.
 func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	d, at, st := s.dir(h.NodeId)
+	d, at, st := s.dir(h, h.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -44,7 +44,7 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 func (s *Server) Enter(cancel <-chan struct{}, h *fuse.InHeader, n Node, out *fuse.EntryOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
-	return s.entry(ctx, n, place{path: room(n.Key()), unknown: true}, out)
+	return s.entry(ctx, n, place{path: room(n.Key()), unknown: true, route: &route{data: h.NodeId}}, out)
 }
 
 // fits says whether a directory's entry can have a name; the error names the limit and not the whole name.
@@ -101,7 +101,7 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	return s.attr(ctx, in.NodeId, out, stat)
+	return s.attr(ctx, &in.InHeader, out, stat)
 }
 
 func stat(n Node, ctx context.Context) (Attr, error) {
@@ -112,9 +112,9 @@ func stat(n Node, ctx context.Context) (Attr, error) {
 }
 
 func (s *Server) attr(
-	ctx context.Context, id uint64, out *fuse.AttrOut, get func(Node, context.Context) (Attr, error),
+	ctx context.Context, h *fuse.InHeader, out *fuse.AttrOut, get func(Node, context.Context) (Attr, error),
 ) fuse.Status {
-	t, st := s.target(id)
+	t, st := s.target(h, h.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -146,7 +146,7 @@ func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.Statx
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	var a fuse.AttrOut
-	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
+	if st := s.attr(ctx, &in.InHeader, &a, stat); st != fuse.OK {
 		return st
 	}
 	when := fuse.SxTime{Sec: a.Mtime, Nsec: a.Mtimensec}
@@ -159,9 +159,16 @@ func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.Statx
 
 // SetAttr implements fuse.RawFileSystem: truncation, and for an [Attrser] modes, owners and times.
 func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	t, st := s.target(in.NodeId)
+	t, st := s.target(&in.InHeader, in.NodeId)
 	if st != fuse.OK {
 		return st
+	}
+	if fh, ok := in.GetFh(); ok {
+		o, st := s.openFile(cancel, &in.InHeader, fh)
+		if st != fuse.OK {
+			return st
+		}
+		defer s.record(o)
 	}
 	ctx, done, err := s.beginSetAttr(cancel, t, in)
 	defer done()
@@ -171,7 +178,7 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.attr(ctx, in.NodeId, out, Node.Attr)
+	return s.attr(ctx, &in.InHeader, out, Node.Attr)
 }
 
 // beginSetAttr checks ftruncate(2) as a write through its descriptor, and all else by the node's path.
@@ -243,7 +250,7 @@ func (s *Server) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { return fu
 
 // Readlink implements fuse.RawFileSystem.
 func (s *Server) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
-	t, st := s.target(h.NodeId)
+	t, st := s.target(h, h.NodeId)
 	if st != fuse.OK {
 		return nil, st
 	}
@@ -264,8 +271,8 @@ func (s *Server) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut
 
 // xattrs gives the attributes of a node, if it has some and name is of a kind that synthetic files can have. The kernel asks for
 // security.* and system.* all the time.
-func (s *Server) xattrs(id uint64, name string) (Xattrs, target, fuse.Status) {
-	t, st := s.target(id)
+func (s *Server) xattrs(h *fuse.InHeader, name string) (Xattrs, target, fuse.Status) {
+	t, st := s.target(h, h.NodeId)
 	if st != fuse.OK || strings.HasPrefix(name, "security.") || strings.HasPrefix(name, "system.") {
 		return nil, t, st
 	}
@@ -275,7 +282,7 @@ func (s *Server) xattrs(id uint64, name string) (Xattrs, target, fuse.Status) {
 
 // GetXAttr implements fuse.RawFileSystem.
 func (s *Server) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst []byte) (uint32, fuse.Status) {
-	x, t, st := s.xattrs(h.NodeId, name)
+	x, t, st := s.xattrs(h, name)
 	if st != fuse.OK {
 		return 0, st
 	}
@@ -296,7 +303,7 @@ func (s *Server) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string,
 
 // ListXAttr implements fuse.RawFileSystem.
 func (s *Server) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (uint32, fuse.Status) {
-	x, _, st := s.xattrs(h.NodeId, "")
+	x, _, st := s.xattrs(h, "")
 	if st != fuse.OK || x == nil {
 		return 0, st
 	}
@@ -328,7 +335,7 @@ func (s *Server) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name stri
 		defer done()
 		return s.door.Status(ctx, s.setFence(&in.InHeader, value))
 	}
-	x, t, st := s.xattrs(in.NodeId, name)
+	x, t, st := s.xattrs(&in.InHeader, name)
 	if st != fuse.OK {
 		return st
 	}
@@ -350,7 +357,7 @@ func (s *Server) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name stri
 		defer done()
 		return s.door.Status(ctx, s.setFence(h, nil))
 	}
-	x, t, st := s.xattrs(h.NodeId, name)
+	x, t, st := s.xattrs(h, name)
 	if st != fuse.OK {
 		return st
 	}

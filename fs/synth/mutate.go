@@ -12,7 +12,7 @@ import (
 func (s *Server) change(
 	cancel <-chan struct{}, h *fuse.InHeader, op, name string, fn func(ctx context.Context, d Dir, at target) error,
 ) fuse.Status {
-	d, at, st := s.dir(h.NodeId)
+	d, at, st := s.dir(h, h.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -82,11 +82,11 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 
 // Rename implements fuse.RawFileSystem. Between rooms it is EXDEV, upon which mv(1) copies and removes.
 func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	to, toAt, st := s.dir(in.Newdir)
+	to, toAt, st := s.dir(&in.InHeader, in.Newdir)
 	if st != fuse.OK {
 		return st
 	}
-	from, _, st := s.dir(in.NodeId)
+	from, _, st := s.dir(&in.InHeader, in.NodeId)
 	if st != fuse.OK {
 		return st
 	}

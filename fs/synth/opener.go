@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -34,14 +35,22 @@ type verdict struct {
 func (d *Door) NewOpener(ctx context.Context, check func(context.Context) error) (*Opener, error) {
 	o := &Opener{door: d, check: check}
 	op, ok := ctx.Value(operationKey{}).(*operation)
+	if ok {
+		o.caller = op.caller
+	}
 	if !ok || d.auth.Auth == nil {
+		return o, nil
+	}
+	if op.resumes != nil { // the first request checks, so that a lock is kept whatever has become of the login
+		o.uid = op.resumes.Who.UID
+		o.last.Store(&verdict{generation: ^op.generation, who: op.resumes.Who})
 		return o, nil
 	}
 	if err := check(ctx); err != nil {
 		return nil, err
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	o.caller, o.uid = op.caller, who.UID
+	o.uid = who.UID
 	o.last.Store(&verdict{generation: op.generation, who: who})
 	return o, nil
 }
@@ -162,4 +171,36 @@ func refusalOf(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// A SavedOpener is an [Opener] for the next daemon.
+type SavedOpener struct {
+	Caller, Who dc.Principal // before and after logins were looked at
+}
+
+// Save describes the opener for [Door.ResumeContext].
+func (o *Opener) Save() SavedOpener {
+	saved := SavedOpener{Caller: o.caller, Who: o.caller}
+	if last := o.last.Load(); last != nil && last.err == nil {
+		saved.Who = last.who
+	} else if last != nil {
+		saved.Who.UID = o.uid
+	}
+	saved.Caller.Command = strings.ToValidUTF8(saved.Caller.Command, "?")
+	saved.Who.Command = saved.Caller.Command
+	return saved
+}
+
+// ResumeContext makes the ctx in which a file of an earlier daemon is opened again. It speaks for the opener as that
+// was known last. [Door.NewOpener] accepts it without a check, which the first request on the handle then makes.
+func (d *Door) ResumeContext(saved SavedOpener, timeout time.Duration) (context.Context, context.CancelFunc) {
+	h := &fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: saved.Caller.UID}, Pid: saved.Caller.PID}}
+	op := d.begin(nil, h, timeout, saved.Who)
+	op.generation, op.caller, op.resumes = d.generation(), saved.Caller, &saved
+	return op, op.end
+}
+
+func resumesOpener(ctx context.Context) bool {
+	op, ok := ctx.Value(operationKey{}).(*operation)
+	return ok && op.resumes != nil
 }

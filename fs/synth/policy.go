@@ -33,6 +33,7 @@ type place struct {
 	path string // below /dc
 	// unknown says that the node is somewhere below path, and that only its service knows where.
 	unknown bool
+	route   *route // by which the next daemon finds the node again
 }
 
 // A target is a node with its place. The node is nil for a file that is about to be created.
@@ -43,6 +44,12 @@ type target struct {
 
 // child is the place of an entry of a directory.
 func (t target) child(name string) place {
+	p := t.policyChild(name)
+	p.route = &route{parent: t.route, name: name}
+	return p
+}
+
+func (t target) policyChild(name string) place {
 	switch m, maps := t.Node.(PathMapper); {
 	case t.unknown:
 		return t.place
@@ -54,17 +61,33 @@ func (t target) child(name string) place {
 	return place{path: t.path + "/" + name}
 }
 
-func (s *Server) target(id uint64) (target, fuse.Status) {
+// known returns what the kernel means by an id. The node is nil if only an earlier daemon has looked it up.
+func (s *Server) known(id uint64) (t target, key string, ok bool) {
 	if id == RootID {
-		return target{Node: s.root}, fuse.OK
+		return target{Node: s.root}, s.root.Key(), true
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e, ok := s.nodes[id]
 	if !ok {
-		return target{}, fuse.Status(Errno(dc.Stale))
+		return target{}, "", false
 	}
-	return target{e.node, e.place}, fuse.OK
+	return target{e.node, e.place}, e.key, true
+}
+
+// target returns the node with an id, for the request h.
+func (s *Server) target(h *fuse.InHeader, id uint64) (target, fuse.Status) {
+	t, _, ok := s.known(id)
+	if ok && t.Node != nil {
+		return t, fuse.OK
+	}
+	ctx, done := s.door.Context(nil, h, dc.OpTimeout)
+	defer done()
+	t, err := s.findAgain(ctx, id)
+	if dc.KindOf(err) == dc.Stale { // the kernel looks the path up again, if it has one
+		return t, fuse.Status(Errno(dc.Stale))
+	}
+	return t, s.door.Status(ctx, err)
 }
 
 // open tells whether everybody may read and write the place: it is /dc, or in /dc/.dc, which explains refusals.
@@ -170,7 +193,8 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	if at.open() || asked == dc.MayRead {
 		changes = 0
 	}
-	if err := s.door.checkLease(changes); err != nil {
+	resumes := resumesOpener(ctx)
+	if err := s.door.checkLease(changes); err != nil && !resumes {
 		return nil, refusal(err, "open", at.path)
 	}
 	o, err := s.door.NewOpener(ctx, func(ctx context.Context) error {
@@ -179,7 +203,7 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	if err == nil {
 		o.changes = changes
 	}
-	if err == nil && t.Node != nil {
+	if err == nil && t.Node != nil && !resumes {
 		err = checkMode(ctx, "open", t, want)
 	}
 	return o, err

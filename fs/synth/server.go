@@ -39,6 +39,7 @@ type Server struct {
 	root               Dir
 	started            time.Time // the times of files that have none
 	locks              locktable.Table[string]
+	inheritance
 
 	mu         sync.Mutex
 	nodes      map[uint64]*entry
@@ -54,16 +55,19 @@ type Server struct {
 
 // An entry is a node that the kernel knows.
 type entry struct {
-	node    Node
+	node    Node // nil until a node of an earlier daemon is used
 	key     string
 	place   place
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
+	isDir   bool
 }
 
 // An open is a file handle that the kernel knows.
 type open struct {
 	h      Handle
+	number uint64
+	flags  uint32
 	by     *Opener
 	key    string
 	stream bool
@@ -79,9 +83,11 @@ type open struct {
 	lockedAt    uint64                   // Server.lastHandle when a lock was last asked for; guarded by Server.mu
 	fence       atomic.Pointer[dc.Fence] // what its writes are conditioned on
 	locker      LockingThread
+	locked      atomic.Bool // a lock has been asked for
 
-	mu     sync.Mutex
-	owners map[uint64]struct{} // fcntl owners to whom h, a Locker, has given its lock
+	mu       sync.Mutex
+	recorded bool                // see [Server.record]
+	owners   map[uint64]struct{} // fcntl owners to whom h, a Locker, has given its lock
 }
 
 // settling is a change that comes into effect at a release.
@@ -107,6 +113,7 @@ func NewServer(door *Door, root Dir) *Server {
 		completers:    make(completers),
 		dirs:          make(map[uint64]*dirHandle),
 	}
+	door.server.firstHandle = door.server.lastHandle
 	return door.server
 }
 
@@ -116,6 +123,8 @@ func (s *Server) String() string { return "dc" }
 // Close releases the handles that the kernel did not (its connection was cut), and with them their goroutines and locks. The
 // server must serve no more.
 func (s *Server) Close() {
+	s.stopResuming()
+	s.records.Clear()
 	s.mu.Lock()
 	left, dirs := s.handles, s.dirs
 	s.handles, s.dirs = make(map[uint64]*open), make(map[uint64]*dirHandle)
@@ -165,28 +174,21 @@ func room(key string) string {
 	return first
 }
 
-func (s *Server) node(id uint64) (Node, bool) {
-	t, st := s.target(id)
-	return t.Node, st == fuse.OK
-}
-
 // Key is that of a node which the kernel knows; "" for another id.
 func (s *Server) Key(id uint64) string {
-	if n, ok := s.node(id); ok {
-		return n.Key()
-	}
-	return ""
+	_, key, _ := s.known(id)
+	return key
 }
 
 // IsQuestion tells whether the node with that id says so as a [Questioner].
 func (s *Server) IsQuestion(id uint64) bool {
-	n, _ := s.node(id)
-	q, ok := n.(Questioner)
+	t, _, _ := s.known(id)
+	q, ok := t.Node.(Questioner)
 	return ok && q.Question()
 }
 
-func (s *Server) dir(id uint64) (Dir, target, fuse.Status) {
-	t, st := s.target(id)
+func (s *Server) dir(h *fuse.InHeader, id uint64) (Dir, target, fuse.Status) {
+	t, st := s.target(h, id)
 	if st != fuse.OK {
 		return nil, t, st
 	}
@@ -215,6 +217,10 @@ func (s *Server) remember(n Node, at place) uint64 {
 	}
 	e := s.nodes[id]
 	e.node, e.place = n, at
+	if _, isDir := n.(Dir); isDir && !e.isDir {
+		e.isDir = true
+		s.recordDir(id, e)
+	}
 	e.lookups++
 	return id
 }
@@ -232,17 +238,18 @@ func (s *Server) Forget(id, n uint64) {
 		return
 	}
 	delete(s.nodes, id)
+	if e.isDir {
+		s.records.Remove(id)
+	}
 	if e.shared {
 		delete(s.byKey, e.key)
 	}
 }
 
-func (s *Server) addHandle(
-	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32,
-) (uint64, *open) {
+func newOpen(h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32) *open {
 	st, ok := h.(Streamer)
 	o := &open{
-		h: h, by: by, key: key, stream: ok && st.Stream(), nonBlocking: flags&unix.O_NONBLOCK != 0,
+		h: h, flags: flags, by: by, key: key, stream: ok && st.Stream(), nonBlocking: flags&unix.O_NONBLOCK != 0,
 		node: node, opener: in.Pid, uid: in.Uid, writes: writes(flags),
 	}
 	if _, ok := h.(Conversation); ok && flags&unix.O_ACCMODE == unix.O_RDWR {
@@ -250,12 +257,20 @@ func (s *Server) addHandle(
 			o.replay = &replay{from: r, key: key}
 		}
 	}
+	return o
+}
+
+func (s *Server) addHandle(
+	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32,
+) (uint64, *open) {
+	o := newOpen(h, by, node, key, in, flags)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastHandle++
-	s.handles[s.lastHandle] = o
-	s.completers.add(s.lastHandle, o)
-	return s.lastHandle, o
+	o.number = s.lastHandle
+	s.handles[o.number] = o
+	s.completers.add(o.number, o)
+	return o.number, o
 }
 
 func (s *Server) handle(fh uint64) (*open, bool) {

@@ -113,6 +113,7 @@ const (
 	JobAge           = 7 * 24 * time.Hour // the default: how long an ended job is kept
 	TaskFilesAge     = time.Hour          // how long the working directory of an ended task is
 	JobRestartLease  = 30 * time.Second   // of a node whose daemon has ended and left its tasks to the next
+	RestartHold      = 35 * time.Second   // of that node's locks, which must outlast the lease of their tasks
 	MaxLocalVolumes  = 4096               // of one user on one node
 	LocalVolumesDir  = "volumes"          // in a node's directory
 	JobKeepAlone     = 10 * time.Minute   // for which a task with disconnected: keep outlives a daemon that has crashed

@@ -39,6 +39,7 @@ func (n *Node) Close(ctx context.Context) error {
 		if n.id != nil {
 			ctx = dc.WithPrincipal(ctx, dc.System(n.id.Node))
 		}
+		n.beginRestart(ctx)
 		for p := range phases {
 			if p == closeReplicas {
 				n.stop()

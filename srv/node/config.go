@@ -73,6 +73,8 @@ type Config struct {
 	Labels map[string]string
 	// Shim is the command of a program that runs shim.Main, for the tasks of jobs. Without it this node runs no tasks.
 	Shim []string
+	// Keeper is the command of a program that runs keeper.ShimMain. Without it the mount ends with the daemon.
+	Keeper []string
 	// Trees are the settings of the built-in trees.
 	Trees builtin.Settings
 	// ExtraTrees are opened after the built-in ones.

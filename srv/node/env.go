@@ -46,6 +46,7 @@ func (n *Node) newEnv() *tree.Env {
 		Dirs:       n.dirs,
 		HTTP:       func() map[string]http.Handler { return maps.Clone(n.trees.http) },
 		Ready:      n.ready, Ending: n.ending,
+		Inherited: n.keeping.inherited, Handover: n.keeping.next.Load,
 	}
 }
 

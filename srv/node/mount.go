@@ -20,12 +20,15 @@ func (n *Node) mountConfig() fs.Config {
 
 // mount shows the tree.
 func (n *Node) mount() error {
+	if err := n.takeMount(&n.trees.mount); err != nil {
+		return err
+	}
 	m, err := fs.Mount(n.trees.mount)
 	if err != nil {
 		return err
 	}
 	n.mounted.Store(m)
-	n.closes(closeUsers, "mount", m.Unmount)
+	n.keepMount(m)
 	n.loops.Go(func() {
 		<-m.Done()
 		n.end(dc.Errorf(dc.Unavailable, "run", m.Path(), "the tree was unmounted by another process"))

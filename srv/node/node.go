@@ -67,6 +67,7 @@ type Node struct {
 	meta      *client.Meta
 	auth      *cache.Cache
 	trees     trees
+	keeping   keeping
 	mounted   atomic.Pointer[fs.Mounted] // status requests can arrive before /dc is mounted
 	metrics   *metrics
 	spans     *span.Recorder
@@ -120,6 +121,8 @@ func Start(cfg Config) (_ *Node, err error) {
 	n.closes(closeUsers, "start", func(context.Context) error { started(); return nil })
 	n.log = n.log.With("node", n.id.Node.String())
 	ctx = asDaemon(ctx, n.id.Node)
+	resuming := n.inherit()
+	defer resuming()
 	lis, err := n.open()
 	if err != nil {
 		return nil, err

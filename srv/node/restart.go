@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/srv/tree"
@@ -57,6 +58,8 @@ func (s *daemonServer) notReady() string {
 		return "is being restarted"
 	case !n.trees.serving.Load():
 		return "is starting or stopping"
+	case !chans.Closed(n.keeping.inherited.Settled()):
+		return "is opening the files that its last daemon has left open"
 	}
 	for _, rec := range s.n.directory.wanted() {
 		if m, ok := s.n.replicas.member(dc.GroupID(rec.Id)); !ok || m.group.Status().Leader == 0 {

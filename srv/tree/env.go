@@ -12,6 +12,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
@@ -106,6 +107,11 @@ type Env struct {
 	Ready func() error
 	// Ending tells Parts.Stop and Parts.Close why they are called.
 	Ending func() Ending
+	// Inherited is what the previous daemon has left at a planned restart. A tree takes its values when it is opened.
+	Inherited *handover.State
+	// Handover is where Parts.Stop and Parts.Close leave values for the next daemon. It returns nil unless that will
+	// take over the mount and its open files.
+	Handover func() *handover.State
 }
 
 // An Ending is a way in which a node ends.

@@ -56,6 +56,9 @@ type Parts struct {
 	Start      func() error
 	RunMounted []Loop
 
+	// PrepareRestart comes before Stop if the next daemon will take over the mount, which is still served. It makes the
+	// locks that open files hold in the cluster last for dc.RestartHold. If it fails, tasks with locks are killed.
+	PrepareRestart func(ctx context.Context) error
 	// Stop ends what Start began. It is called only if Start has succeeded.
 	Stop func(ctx context.Context) error
 	// Close hands over to the cluster what must outlive the daemon. It must return when ctx ends, which is
