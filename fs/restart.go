@@ -55,7 +55,9 @@ func (m *Mounted) Suspend(ctx context.Context) error {
 	}
 	err := m.own.suspend(ctx, m.restart.Load().next, ownName)
 	close(m.suspended)
-	return errors.Join(err, m.wait(ctx, aborter{}))
+	<-m.done
+	m.log.Info("left the mount to the next daemon", "path", m.path, "open_files_kept", err == nil)
+	return err
 }
 
 // A service is a connection with the servers behind it: the node's own mount, or a task's.

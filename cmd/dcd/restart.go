@@ -49,9 +49,21 @@ func reexecAfterFailure(ctx context.Context) error {
 	return errors.New("the daemon was told to stop, and does not start again")
 }
 
-// runNode runs a node. After `dcctl node restart` it runs the installed binary in place of this process.
+// reloads gives the SIGHUPs of a daemon that has no terminal. With one, that signal means that the terminal has closed.
+func reloads() <-chan os.Signal {
+	if terminal, err := os.Open("/dev/tty"); err == nil {
+		_ = terminal.Close()
+		return nil
+	}
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGHUP)
+	return signals
+}
+
+// runNode runs a node. After `dcctl node restart` or SIGHUP it runs the installed binary in place of this process.
 func runNode(ctx context.Context, cfg node.Config) error {
 	cfg.CheckInstalled, cfg.Reexec = program.Check, func() error { return reexecAfterFailure(ctx) }
+	cfg.Reload = reloads()
 	err := node.Run(ctx, cfg)
 	if !errors.Is(err, node.ErrReexec) {
 		return err

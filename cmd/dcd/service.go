@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 
 	"missingos/ctl/systemd"
 	"missingos/scheduler/driver"
@@ -70,6 +71,10 @@ func cleanup(args []string, stderr io.Writer) error {
 	var err error
 	if !*keepLimits {
 		err = driver.ReleaseControllers()
+	}
+	// systemd sets the variable for ExecStopPost=, and starts the next daemon unless it is stopping the unit.
+	if os.Getenv("SERVICE_RESULT") == "" || systemd.Stops() {
+		err = errors.Join(err, node.EndKeptMount(f.dir))
 	}
 	if err = errors.Join(err, node.RemoveStaleMount(f.dir, f.mount)); err != nil {
 		return fmt.Errorf("clean up: %w", err)

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"missingos/ctl/systemd"
 	"missingos/srv/node"
 )
 
@@ -29,7 +30,10 @@ func untilSignal() (context.Context, context.CancelFunc) {
 	go func() {
 		select {
 		case s := <-signals:
-			end(map[os.Signal]error{syscall.SIGTERM: node.ErrRestart}[s])
+			if s == syscall.SIGTERM && !(systemd.Supervised() && systemd.Stops()) {
+				end(node.ErrRestart)
+			}
+			end(nil)
 		case <-ctx.Done():
 		}
 	}()

@@ -11,8 +11,9 @@ usage:
   dcd restore --from DEST       create a new cluster with the content of a backup; see "dcd restore --help"
   dcd recover [flags]           make a cluster out of the survivors of a lost majority; see "dcd recover --help"
   dcd reset-admin [flags]       make an administrator after all their keys are lost; see "dcd reset-admin --help"
-  dcd cleanup [--dir D]         remove a killed daemon's mount; the systemd unit runs it after every stop, and it then
-                                also prepares the tasks' cgroups for the next daemon, unless --keep-limits is given
+  dcd cleanup [--dir D]         remove the mount of a daemon that has ended; the systemd unit runs it after every stop,
+                                and it then leaves the mount to a daemon that follows, and prepares the tasks' cgroups
+                                for that one unless --keep-limits is given
   dcd version                   print the version
 
 flags of init, join and run:
@@ -74,8 +75,9 @@ TIME is written as 90s, 1h30m or 7d, and SIZE as 500M or 1.5G, in powers of 1024
 Every flag can also be set in the environment: --listen as DCD_LISTEN, and so on.
 
 signals:
-  SIGTERM    hand over leaderships, unmount and exit; tasks keep running if dcd is started again within 30 s
-  SIGINT     the same, but stop the tasks too
+  SIGTERM    hand over leaderships and exit; tasks, open files and locks stay if dcd is started again within 30 s
+  SIGINT     stop for good: also stop the tasks, release the locks and unmount; so does "systemctl stop dcd"
+  SIGHUP     run the installed binary in place of this one, as "dcctl node restart --force" does; not on a terminal
   SIGQUIT    print the stacks of all goroutines and exit
 
 example:

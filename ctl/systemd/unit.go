@@ -98,3 +98,24 @@ func systemctl(ctx context.Context, args ...string) (string, error) {
 	}
 	return string(out), nil
 }
+
+// stopQueryTimeout is short because the daemon waits for the answer before it begins to stop.
+const stopQueryTimeout = 2 * time.Second
+
+// Stops tells whether systemd is stopping the unit for good. It sends the same signal for a restart.
+func Stops() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), stopQueryTimeout)
+	defer cancel()
+	jobs, _ := systemctl(ctx, "list-jobs", "--no-legend", "--full", UnitName)
+	return hasStopJob(jobs)
+}
+
+// hasStopJob reads the output of `systemctl list-jobs`, whose columns are the job, the unit, the type and the state.
+func hasStopJob(jobs string) bool {
+	for line := range strings.Lines(jobs) {
+		if words := strings.Fields(line); len(words) >= 3 && words[1] == UnitName && words[2] == "stop" {
+			return true
+		}
+	}
+	return false
+}

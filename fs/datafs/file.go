@@ -110,7 +110,7 @@ func access(flags uint32) uint32 {
 // attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up. So do handles that only read: the kernel
 // raises the size of a file that has grown before it drops the last page, and who reads that page just then finds zeros. A read is one request either way.
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	if in.Pid == f.pages.thread {
+	if f.pages.is(in.Pid) {
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
 		return fuse.OK
 	}

@@ -47,6 +47,8 @@ type Config struct {
 	Format013 *dc.Gate
 	// SpillDir is a directory on a local disk, for copies of mapped pages. Default: os.TempDir.
 	SpillDir string
+	// Shim is the command of dc-shim. It is needed if a keeper holds the mount: see package selfcall.
+	Shim []string
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/internal/selfcall"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -33,7 +34,7 @@ type pathWalker struct {
 
 // visit notes the caller of a request to a worker's mount, and gives the walker's own requests their user.
 func (w *pathWalker) visit(ctx context.Context, h *fuse.InHeader) context.Context {
-	if as := w.as.Load(); as != nil && h.Pid == w.thread {
+	if as := w.as.Load(); as != nil && w.is(h.Pid) {
 		return dc.WithPrincipal(ctx, *as)
 	}
 	if p, _ := dc.PrincipalOf(ctx); h.Opcode == opLookup && p.Via != nil && p.Via.Login != 0 {
@@ -82,15 +83,7 @@ func (f *FS) followMove(ctx context.Context, moves Moves, ino file.Ino) {
 		if name == "" {
 			return
 		}
-		err := f.walker.open(ctx, func() (int, error) {
-			how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
-			top, err := unix.Open(f.cfg.Path, unix.O_PATH|unix.O_CLOEXEC, 0)
-			if err != nil {
-				return -1, err
-			}
-			defer func() { _ = unix.Close(top) }()
-			return unix.Openat2(top, name, &how)
-		})
+		err := f.walker.open(ctx, selfcall.Call{Dir: []byte(f.cfg.Path), Name: []byte(name), Walk: true})
 		if !errors.Is(err, unix.ESTALE) || try == moveTries {
 			return // the next lookup by anybody does the same
 		}

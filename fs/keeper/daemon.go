@@ -20,6 +20,7 @@ import (
 // A Keeper is the keeper of a running daemon.
 type Keeper struct {
 	conn    *shim.Conn
+	socket  socketFile
 	process *os.Process
 	exited  chan struct{}
 }
@@ -43,11 +44,11 @@ func Start(command []string, dir string, m Mount, device, table int) (*Keeper, e
 	theirs := os.NewFile(uintptr(pair[1]), "daemon")
 	defer theirs.Close()
 	_ = unix.SetNonblock(pair[0], true)
-	k := &Keeper{conn: shim.NewConn(pair[0]), exited: make(chan struct{})}
+	k := &Keeper{conn: shim.NewConn(pair[0]), socket: findSocket(dir), exited: make(chan struct{})}
 	cmd := exec.Command(command[0], append(slices.Clone(command[1:]), argument)...)
 	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", []string{"PATH=" + os.Getenv("PATH")}, []*os.File{listening, theirs}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err = k.conn.Send(message{Op: opMount, Mount: &m}, device, table); err == nil {
+	if err = k.conn.Send(message{Op: opMount, Mount: &m, Dir: []byte(dir)}, device, table); err == nil {
 		err = cmd.Start()
 	}
 	if err != nil {
@@ -84,6 +85,7 @@ func (k *Keeper) Exited() <-chan struct{} { return k.exited }
 func (k *Keeper) Stop() {
 	_ = k.process.Kill() // it may have ended
 	<-k.exited
+	k.socket.remove()
 	_ = k.conn.Close()
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -42,6 +43,7 @@ type message struct {
 	Op    string
 	Name  string `json:",omitempty"` // of opDescriptor
 	Mount *Mount `json:",omitempty"` // of opMount
+	Dir   []byte `json:",omitempty"` // of the first opMount: the node's directory
 	PID   int    `json:",omitempty"` // of opHello
 }
 
@@ -79,7 +81,9 @@ func keep() int {
 		left <- h.state != nil
 		over <- h.awaitSuccessor(first, mount)
 	}()
-	if await(mount[0], left, over, stop) {
+	socket := findSocket(string(first.Dir))
+	unmount := await(mount[0], socket, left, over, stop)
+	if socket.remove(); unmount {
 		_ = unix.Close(mount[0]) // first, because fusermount3 may wait for an answer
 		_ = mounts.Remove(first.Mount.Path, first.Mount.Connection)
 	}
@@ -88,7 +92,7 @@ func keep() int {
 
 // await returns when the keeper is no longer needed, and tells whether it must unmount. After a crash the dead mount
 // stays, so that programs get errors instead of the empty directory below it.
-func await(device int, left, over <-chan bool, stop <-chan os.Signal) (unmount bool) {
+func await(device int, socket socketFile, left, over <-chan bool, stop <-chan os.Signal) (unmount bool) {
 	var planned bool
 	select {
 	case planned = <-left:
@@ -106,8 +110,34 @@ func await(device int, left, over <-chan bool, stop <-chan os.Signal) (unmount b
 			return planned
 		case <-time.After(checkEvery):
 		}
+		if !socket.exists() { // the node's directory was removed, so no daemon can come
+			return planned
+		}
 	}
 	return false
+}
+
+// A socketFile is the name of one listening socket.
+type socketFile struct {
+	path string
+	info os.FileInfo
+}
+
+func findSocket(dir string) socketFile {
+	path := filepath.Join(dir, socketName)
+	info, _ := os.Lstat(path)
+	return socketFile{path, info}
+}
+
+func (s socketFile) exists() bool {
+	now, err := os.Lstat(s.path)
+	return err == nil && s.info != nil && os.SameFile(now, s.info)
+}
+
+func (s socketFile) remove() {
+	if s.exists() {
+		_ = os.Remove(s.path) // a successor would find that nobody listens
+	}
 }
 
 // receive takes what the daemon leaves, until it hangs up.

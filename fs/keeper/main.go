@@ -3,13 +3,17 @@ package keeper
 import (
 	"os"
 
+	"missingos/fs/internal/selfcall"
 	"missingos/scheduler/driver/shim"
 )
 
-// ShimMain is dc-shim: a keeper if its last argument says so, and otherwise [shim.Main].
+// ShimMain is dc-shim. Its last argument can make it one of the mount's two helpers; otherwise it is [shim.Main].
 func ShimMain() int {
-	if os.Args[len(os.Args)-1] == argument {
+	switch os.Args[len(os.Args)-1] {
+	case argument:
 		return keep()
+	case selfcall.Argument:
+		return selfcall.Main()
 	}
 	return shim.Main()
 }

@@ -50,6 +50,16 @@ func (d *Door) Own(thread uint32) {
 	}
 }
 
+// Disown undoes [Door.Own], before the thread's id can be given to another.
+func (d *Door) Disown(thread uint32) {
+	for old := d.own.Load(); old != nil; old = d.own.Load() {
+		threads := slices.DeleteFunc(slices.Clone(*old), func(t uint32) bool { return t == thread })
+		if d.own.CompareAndSwap(old, &threads) {
+			return
+		}
+	}
+}
+
 // Principal is who a request speaks for.
 func (d *Door) Principal(h *fuse.InHeader) dc.Principal { return d.identify(d.caller(h)) }
 

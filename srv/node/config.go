@@ -101,6 +101,8 @@ type Config struct {
 	CheckInstalled func(context.Context) (version string, err error)
 	// Report, if set, is given a line about the node's state: first when Start is done, and then whenever it changes.
 	Report func(status string)
+	// Reload makes Run return ErrReexec if the installed binary passes CheckInstalled, whatever other nodes do.
+	Reload <-chan os.Signal
 	// StopTimeout bounds a clean end. 0 means 20 seconds.
 	StopTimeout time.Duration
 	Log         *slog.Logger
@@ -142,7 +144,7 @@ func (c *Config) Validate() error {
 func (c *Config) trees() []tree.Tree {
 	core := builtin.Core{
 		DeadAfter: c.DeadAfter, SessionTTL: c.SessionTTL, ScrubEvery: c.ScrubEvery, RepairRate: c.RepairRate,
-		StoreBytes: c.StoreBytes, Labels: c.Labels, Shim: c.Shim,
+		StoreBytes: c.StoreBytes, Labels: c.Labels, Shim: c.Shim, Keeper: c.Keeper,
 	}
 	return append(builtin.Trees(c.Trees, core), c.ExtraTrees...)
 }

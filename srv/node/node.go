@@ -476,6 +476,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil || n == nil {
 		return err
 	}
+	stopReloads := n.daemon.reloadOn(cfg.Reload)
 	select {
 	case <-ctx.Done():
 		n.keepTasks = errors.Is(context.Cause(ctx), ErrRestart)
@@ -483,6 +484,7 @@ func Run(ctx context.Context, cfg Config) error {
 	case err = <-n.ended:
 		n.keepTasks = errors.Is(err, ErrReexec)
 	}
+	stopReloads()
 	closing, cancel := context.WithTimeout(context.Background(), n.cfg.StopTimeout)
 	defer cancel()
 	if cerr := n.Close(closing); cerr != nil {

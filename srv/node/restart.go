@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -94,6 +95,28 @@ func (s *daemonServer) Restart(ctx context.Context, req *dcpb.DaemonRestartReque
 	s.n.log.Info("restarting", "installed", version)
 	s.n.end(ErrReexec)
 	return &dcpb.DaemonRestartReply{}, nil
+}
+
+// reloadOn restarts the daemon at a signal, until stop is called.
+func (s *daemonServer) reloadOn(signals <-chan os.Signal) (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	s.n.loops.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-signals:
+			}
+			if version, err := s.checkInstalled(ctx); err != nil {
+				s.n.log.Error("cannot reload, so the node keeps running", "err", err)
+			} else {
+				s.n.log.Info("restarting", "installed", version)
+				s.restarting.Store(true)
+				s.n.end(ErrReexec)
+			}
+		}
+	})
+	return stop
 }
 
 func (s *daemonServer) checkInstalled(ctx context.Context) (version string, err error) {

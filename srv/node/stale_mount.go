@@ -1,8 +1,11 @@
 package node
 
 import (
+	"errors"
+
 	"missingos/fs"
 	"missingos/fs/keeper"
+	"missingos/srv/dc"
 )
 
 // RemoveStaleMount removes the mount that a killed daemon of dir has left. mount is Config.Mount. The mount of a
@@ -16,4 +19,18 @@ func RemoveStaleMount(dir, mount string) error {
 		return nil
 	}
 	return fs.RemoveStale(cfg.Mount)
+}
+
+// EndKeptMount removes the mount that a keeper holds for the next daemon of dir. It does nothing while a daemon runs.
+func EndKeptMount(dir string) error {
+	if !keeper.Runs(dir) {
+		return nil
+	}
+	lock, err := lockDir(dir)
+	if err != nil && dc.KindOf(err) == dc.Busy {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return errors.Join(keeper.Quit(dir), lock.Close())
 }

@@ -44,7 +44,7 @@ type Core struct {
 	DeadAfter, SessionTTL, ScrubEvery time.Duration
 	RepairRate, StoreBytes            int64
 	Labels                            map[string]string
-	Shim                              []string
+	Shim, Keeper                      []string
 }
 
 // A set is the trees of one node. A tree's Open leaves here what later trees build on.
