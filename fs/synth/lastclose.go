@@ -35,6 +35,23 @@ func (t *CloseTracker) Wrote(ctx context.Context, position int64) {
 	t.writer, t.position = threadOf(ctx), position
 }
 
+// A SavedCloseTracker is a [CloseTracker] for the next daemon.
+type SavedCloseTracker struct {
+	Inode          uint64
+	Opener, Writer uint32
+	Position       int64
+}
+
+// Save describes t for [SavedCloseTracker.Restore].
+func (t CloseTracker) Save() SavedCloseTracker {
+	return SavedCloseTracker{t.inode, t.opener, t.writer, t.position}
+}
+
+// Restore continues the tracker that was saved.
+func (s SavedCloseTracker) Restore() CloseTracker {
+	return CloseTracker{s.Inode, s.Opener, s.Writer, s.Position}
+}
+
 // IsLast reports whether the flush of ctx is the last close. It looks at the opener, the last writer, and the caller
 // with its children and ancestors. Descriptors of other processes, and of those that the daemon may not inspect, are
 // missed. A separate open of the same file can be taken for this one, so Release must do what a flush has left undone.

@@ -3,7 +3,9 @@ package synth
 import (
 	"bytes"
 	"context"
+	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -69,6 +71,29 @@ func (w *Writers) End() (killed bool) {
 	killed = w.killed
 	w.killed, w.thread, w.processes = false, 0, map[uint32]bool{w.opener: true}
 	return killed
+}
+
+// SavedWriters are [Writers] for the next daemon.
+type SavedWriters struct {
+	Opener, Thread uint32
+	Processes      []uint32
+	Killed         bool `json:",omitempty"`
+}
+
+// Save describes w for [SavedWriters.Restore].
+func (w *Writers) Save() SavedWriters {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return SavedWriters{w.opener, w.thread, slices.Sorted(maps.Keys(w.processes)), w.killed}
+}
+
+// Restore continues the writers that were saved.
+func (s SavedWriters) Restore() *Writers {
+	w := &Writers{opener: s.Opener, thread: s.Thread, processes: map[uint32]bool{}, killed: s.Killed}
+	for _, process := range s.Processes {
+		w.processes[process] = true
+	}
+	return w
 }
 
 // wasKilled tells whether a thread is closing its files because a signal ends its process.
