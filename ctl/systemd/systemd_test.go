@@ -75,3 +75,17 @@ func FuzzParseSettings(f *testing.F) {
 		}
 	})
 }
+
+func TestOnlyAStopJobIsAFinalStop(t *testing.T) {
+	for jobs, want := range map[string]bool{
+		"":                                  false,
+		"412 dcd.service restart running\n": false,
+		"412 dcd.service stop running\n":    true,
+		"  9 dcd.service stop waiting\n":    true,
+		"412 other.service stop running\n":  false,
+	} {
+		if got := hasStopJob(jobs); got != want {
+			t.Errorf("%q: got %v", jobs, got)
+		}
+	}
+}
