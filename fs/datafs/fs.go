@@ -155,7 +155,6 @@ func (f *FS) Close(ctx context.Context) error {
 
 // Init implements fuse.RawFileSystem.
 func (f *FS) Init(s *fuse.Server) {
-	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 	f.Attach(s.KernelSettings(), s.InodeNotify, false, false)
 }
 

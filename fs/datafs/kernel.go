@@ -14,6 +14,7 @@ import (
 // that. notify is fuse.Server.InodeNotify, inherited says that earlier daemons have served the connection, and crashed
 // that one of them has not stopped cleanly.
 func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherited, crashed bool) {
+	f.mapsDirect.Store(settings.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 	f.kernels.Add(f.kernel)
 	if f.kernel.Attach(settings, notify, f.started, inherited, crashed) {
 		f.keeps.Store(true)
