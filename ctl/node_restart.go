@@ -34,7 +34,7 @@ func restartCommands() []*Command {
 		Noun: "node", Verb: "restart", Args: "NODE | --rolling",
 		Short: "restart one node's daemon, or all of them one by one, with the binary that is installed now",
 		Long: "A daemon checks that the installed dcd starts with its flags, hands over its leaderships, and runs " +
-			"that binary in the same process. Its tasks keep running; its mount is away for a moment.\n" +
+			"that binary in the same process. Tasks, open files and locks stay; calls on its mount wait.\n" +
 			"Before each node the command waits until all other nodes are up and all their replicas are up to " +
 			"date, and after it until the node has caught up. It stops with the reason if that does not happen. " +
 			"The node that answers the command is restarted last. It is safe to interrupt and to run again.\n" +

@@ -7,6 +7,8 @@
 //     synthetic files (fs/synth); all others are inode numbers of the cluster filesystem (fs/datafs), whose root is [DataRoot].
 //   - [Mount] attaches the tree to a directory, after clearing away what a killed daemon left there; [Mounted.Unmount] detaches
 //     it within a deadline, cutting the connection if somebody will not let go.
+//   - The mount can outlive the daemon: [Mounted.Suspend] leaves it attached, and the next [Mount] takes it over
+//     (docs/design/restart.md).
 //   - A watchdog knows all requests that are being served. If one is overdue and stays so, it cuts the connection and has the process ended (docs/design/mount.md#watchdog).
 //
 // The kernel checks permission bits (default_permissions) with the groups of the caller, which FUSE does not tell a server; who may do what
@@ -17,5 +19,5 @@
 // same process owes it. Task drivers start a helper outside, which goes there by itself.
 //
 // Lock order: none of its own. What it does not do: it never touches its own mount (a daemon that waits for itself hangs), but for
-// go-fuse's one poll at the start, and it executes nothing but fusermount3, which ordinary users need to mount and unmount.
+// one poll at the start, and it executes nothing but fusermount3, which ordinary users need to mount and unmount.
 package fs
