@@ -41,6 +41,9 @@ type Lock struct {
 
 	opening chan struct{} // holds a token while nobody opens a session
 
+	restarting atomic.Bool  // see PrepareRestart
+	watchedAt  atomic.Int64 // when Standing was last called, by now; 0: never
+
 	mu      sync.Mutex
 	session *lockSession // the latest, perhaps ended
 	closed  bool

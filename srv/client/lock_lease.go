@@ -60,7 +60,16 @@ func (x *LockLease) under(ctx context.Context) (context.Context, context.CancelF
 }
 
 func (l *Lock) lease(s *lockSession, path string, keep bool) *LockLease {
-	return &LockLease{lock: l, session: s, path: path, owner: l.owner.Add(1), keep: keep, released: make(chan struct{})}
+	return l.leaseOf(s, l.owner.Add(1), path, keep)
+}
+
+// leaseOf makes the lease of a user that s has counted.
+func (l *Lock) leaseOf(s *lockSession, owner uint64, path string, keep bool) *LockLease {
+	x := &LockLease{lock: l, session: s, path: path, owner: owner, keep: keep, released: make(chan struct{})}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.leases[x] = false
+	return x
 }
 
 // Acquire takes the lock named path. Without wait a lock held elsewhere is dc.Again, naming the holder. With wait it queues, fairly, until
@@ -189,7 +198,7 @@ func (x *LockLease) end(ctx context.Context, err error) {
 // drop forgets a lease that never was, or is no more.
 func (x *LockLease) drop() {
 	x.once.Do(func() {
-		x.session.unuse()
+		x.session.unuse(x)
 		close(x.released)
 	})
 }
@@ -271,7 +280,7 @@ func (x *LockLease) Convert(ctx context.Context, exclusive, wait bool) error {
 		return err
 	}
 	// The attempt is a lease of its own under the same identity, so that giving it up gives up the whole.
-	y := &LockLease{lock: x.lock, session: x.session, path: x.path, owner: x.owner, released: make(chan struct{})}
+	y := x.lock.leaseOf(x.session, x.owner, x.path, false)
 	y.rowKey = x.rowKey
 	_, err := y.acquire(ctx, time.Now().Add(dc.OpTimeout), exclusive, wait)
 	switch {
@@ -307,7 +316,7 @@ func (x *LockLease) Release(ctx context.Context) error {
 func (x *LockLease) release(ctx context.Context) {
 	x.once.Do(func() {
 		done := func() {
-			x.session.unuse()
+			x.session.unuse(x)
 			close(x.released)
 		}
 		background := x.lock.spawn(x.session, func() {

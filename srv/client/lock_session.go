@@ -34,6 +34,9 @@ type lockSession struct {
 	dead  error // why it has ended
 	users int   // leases held or waited for
 
+	leases  map[*LockLease]bool // of the users; true if it has been saved for the next daemon
+	restart restartState
+
 	overdue bool // a keep-alive is: the session is in jeopardy
 	lost    bool // it ended with users
 }
@@ -66,13 +69,19 @@ func (s *lockSession) end(why error) {
 	s.endLocked(why)
 }
 
-// renewed moves the end of trust after a keep-alive sent at sent was acknowledged.
-func (s *lockSession) renewed(sent time.Duration) {
+// renewed moves the end of trust after a keep-alive sent at sent was acknowledged. The leader's time to live counts
+// only for the step that this daemon has taken to stop: the one that it has inherited is about to be shortened.
+func (s *lockSession) renewed(sent time.Duration, step restartStep, leaderTTL time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.errLocked() == nil {
-		s.until = max(s.until, sent+s.ttl-dc.LockSessionMargin)
+	if s.errLocked() != nil {
+		return
 	}
+	ttl := s.ttl
+	if s.restart.stopping && step == s.restart.step {
+		ttl, s.restart.extended = leaderTTL, true
+	}
+	s.until, s.restart.renewed = max(s.until, sent+ttl-dc.LockSessionMargin), max(s.restart.renewed, sent)
 }
 
 // use counts a user; it fails if the session has ended.
@@ -89,10 +98,11 @@ func (s *lockSession) use() error {
 	return nil
 }
 
-func (s *lockSession) unuse() {
+func (s *lockSession) unuse(x *LockLease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.users--
+	delete(s.leases, x)
 }
 
 // idle tells whether nobody needs the session, and how long it can still be trusted.
@@ -109,6 +119,13 @@ func (l *Lock) use(ctx context.Context) (*lockSession, error) {
 		s := l.session
 		l.mu.Unlock()
 		if s != nil && s.use() == nil {
+			if !l.restarting.Load() {
+				return s, nil
+			}
+			if err := l.extend(ctx, s); err != nil {
+				s.unuse(nil)
+				return nil, err
+			}
 			return s, nil
 		}
 		select {
@@ -162,9 +179,7 @@ func (l *Lock) open(ctx context.Context, seen *lockSession) error {
 // begin starts to keep a new session alive.
 func (l *Lock) begin(r *dcpb.LockOpenSessionReply, sent time.Duration) error {
 	ttl := time.Duration(r.TtlMs) * time.Millisecond
-	s := &lockSession{id: r.Session, ttl: ttl, now: l.now, until: sent + ttl - dc.LockSessionMargin, busy: make(chan struct{}, 1)}
-	s.work, s.waiting = make(chan func()), make(chan struct{}, idleWorkers)
-	s.ctx, s.stop = context.WithCancel(l.base)
+	s := l.newSession(r.Session, ttl, sent+ttl-dc.LockSessionMargin)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -174,6 +189,13 @@ func (l *Lock) begin(r *dcpb.LockOpenSessionReply, sent time.Duration) error {
 	l.session = s
 	l.wg.Go(func() { l.keepAlive(s) })
 	return nil
+}
+
+func (l *Lock) newSession(id uint64, ttl, until time.Duration) *lockSession {
+	s := &lockSession{id: id, ttl: ttl, now: l.now, until: until, busy: make(chan struct{}, 1)}
+	s.work, s.waiting, s.leases = make(chan func()), make(chan struct{}, idleWorkers), map[*LockLease]bool{}
+	s.ctx, s.stop = context.WithCancel(l.base)
+	return s
 }
 
 // keepAlive renews a session while it is used and lets it lapse while it is not.
@@ -199,24 +221,27 @@ func (l *Lock) keepAlive(s *lockSession) {
 			return
 		}
 		if idle, _ := s.idle(); !idle && s.err() == nil {
-			l.watchRenewal(s, func() error { return l.renew(s) })
+			l.watchRenewal(s, func() error { return l.renew(s.ctx, s) })
 		}
 	}
 }
 
 // renew sends keep-alives until one is answered or the session's time is up.
-func (l *Lock) renew(s *lockSession) error {
+func (l *Lock) renew(ctx context.Context, s *lockSession) error {
 	_, left := s.idle()
-	ctx, cancel := context.WithTimeout(s.ctx, max(left, 0))
+	ctx, cancel := context.WithTimeout(ctx, max(left, 0))
 	defer cancel()
 	var sent time.Duration
-	_, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockKeepAliveReply, error) {
+	step := s.step()
+	r, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockKeepAliveReply, error) {
 		sent = l.now() // of the attempt that is answered
-		return c.KeepAlive(ctx, &dcpb.LockKeepAliveRequest{Header: h, Session: s.id})
+		return c.KeepAlive(ctx, &dcpb.LockKeepAliveRequest{
+			Header: h, Session: s.id, Serial: step.serial, Restarting: step.restarting, FirstOwner: step.firstOwner,
+		})
 	})
 	switch {
 	case err == nil:
-		s.renewed(sent)
+		s.renewed(sent, step, time.Duration(r.TtlMs)*time.Millisecond)
 	case dc.KindOf(err) == dc.Stale:
 		s.end(err)
 	}
@@ -267,9 +292,12 @@ func (l *Lock) Close(ctx context.Context) error {
 	l.closed = true
 	l.mu.Unlock()
 	var err error
-	if s != nil && s.err() == nil {
+	shutDown := dc.Errorf(dc.Stale, "lock.session", "", "this node has shut down")
+	if s != nil && s.resuming() {
+		s.end(shutDown)
+	} else if s != nil && s.err() == nil {
 		idle, left := s.idle()
-		s.end(dc.Errorf(dc.Stale, "lock.session", "", "this node has shut down"))
+		s.end(shutDown)
 		ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, dc.System(l.c.Node())), left)
 		defer cancel()
 		_, err = lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {

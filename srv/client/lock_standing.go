@@ -29,6 +29,7 @@ type LockStanding struct {
 
 // Standing tells of this node's latest session, from what this node knows: it sends nothing, so it answers without a leader too.
 func (l *Lock) Standing() LockStanding {
+	l.watchedAt.Store(int64(l.now()))
 	l.mu.Lock()
 	s := l.session
 	l.mu.Unlock()

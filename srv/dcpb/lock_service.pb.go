@@ -2375,9 +2375,13 @@ func (x *LockOpenSessionReply) GetTtlMs() uint32 {
 }
 
 type LockKeepAliveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Session       uint64                 `protobuf:"varint,2,opt,name=session,proto3" json:"session,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Header  *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Session uint64                 `protobuf:"varint,2,opt,name=session,proto3" json:"session,omitempty"`
+	// The latest step of a planned restart, which the leader logs first if it is new. Format 0.13; see LockRestartSession.
+	Serial        uint64 `protobuf:"varint,130,opt,name=serial,proto3" json:"serial,omitempty"`
+	Restarting    bool   `protobuf:"varint,131,opt,name=restarting,proto3" json:"restarting,omitempty"` // the session lasts for dc.RestartHold at least
+	FirstOwner    uint64 `protobuf:"varint,132,opt,name=first_owner,json=firstOwner,proto3" json:"first_owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2422,6 +2426,27 @@ func (x *LockKeepAliveRequest) GetHeader() *Header {
 func (x *LockKeepAliveRequest) GetSession() uint64 {
 	if x != nil {
 		return x.Session
+	}
+	return 0
+}
+
+func (x *LockKeepAliveRequest) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *LockKeepAliveRequest) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
+}
+
+func (x *LockKeepAliveRequest) GetFirstOwner() uint64 {
+	if x != nil {
+		return x.FirstOwner
 	}
 	return 0
 }
@@ -3690,10 +3715,16 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\rR\x05ttlMs\"G\n" +
 	"\x14LockOpenSessionReply\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\rR\x05ttlMs\"W\n" +
+	"\x06ttl_ms\x18\x02 \x01(\rR\x05ttlMs\"\xb3\x01\n" +
 	"\x14LockKeepAliveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
-	"\asession\x18\x02 \x01(\x04R\asession\"+\n" +
+	"\asession\x18\x02 \x01(\x04R\asession\x12\x17\n" +
+	"\x06serial\x18\x82\x01 \x01(\x04R\x06serial\x12\x1f\n" +
+	"\n" +
+	"restarting\x18\x83\x01 \x01(\bR\n" +
+	"restarting\x12 \n" +
+	"\vfirst_owner\x18\x84\x01 \x01(\x04R\n" +
+	"firstOwner\"+\n" +
 	"\x12LockKeepAliveReply\x12\x15\n" +
 	"\x06ttl_ms\x18\x01 \x01(\rR\x05ttlMs\"l\n" +
 	"\x15LockEndSessionRequest\x12%\n" +

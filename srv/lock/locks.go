@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -149,6 +151,9 @@ func (s *Service) OpenSession(ctx context.Context, r *dcpb.LockOpenSessionReques
 	if err != nil {
 		return nil, err
 	}
+	if !retry.Sleep(ctx, t.noticeLeft(r.Node)) {
+		return nil, ctx.Err()
+	}
 	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.LockOpenSession{Node: r.Node, Generation: r.Generation, TtlMs: ttl})
 	if err != nil {
 		return nil, err
@@ -175,12 +180,10 @@ func (s *Service) KeepAlive(ctx context.Context, r *dcpb.LockKeepAliveRequest) (
 	if err != nil {
 		return nil, err
 	}
-	err = t.replica.View(ctx, func(rd storage.Reader) error {
-		if se := lock.Session(rd, r.Session); se == nil || se.Ended {
-			return dc.Errorf(dc.Stale, op, "", "session %d has ended: its node was silent for too long or was restarted", r.Session)
-		}
-		return nil
-	})
+	se, err := t.liveSession(ctx, r.Session)
+	if err == nil && r.Serial > se.Serial {
+		se, err = s.logRestart(ctx, t, r)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -190,8 +193,24 @@ func (s *Service) KeepAlive(ctx context.Context, r *dcpb.LockKeepAliveRequest) (
 	if l == nil || l.ending {
 		return nil, dc.Errorf(dc.Unavailable, op, "", "session %d is expiring", r.Session)
 	}
+	if se.Serial > l.serial {
+		l.serial, l.ttl = se.Serial, ttlOf(se)
+		chans.Wake(t.woken) // the deadline may come closer
+	}
 	l.deadline = time.Now().Add(l.ttl)
 	return &dcpb.LockKeepAliveReply{TtlMs: uint32(l.ttl.Milliseconds())}, nil
+}
+
+// liveSession reads the record of a session from a linearizable view.
+func (t *term) liveSession(ctx context.Context, id uint64) (se *command.LockSession, err error) {
+	err = t.replica.View(ctx, func(rd storage.Reader) error {
+		if se = lock.Session(rd, id); se == nil || se.Ended {
+			return dc.Errorf(dc.Stale, "lock.session", "",
+				"session %d has ended: its node was silent for too long or was restarted", id)
+		}
+		return nil
+	})
+	return se, err
 }
 
 // EndSession ends a session of the caller's node and releases what it holds.
@@ -249,7 +268,8 @@ func (s *Service) Sessions(ctx context.Context, r *dcpb.LockSessionsRequest) (*d
 		defer t.mu.Unlock()
 		for _, se := range page {
 			info := &dcpb.LockSessionInfo{
-				Session: se.Session, Node: se.Node, Generation: se.Generation, TtlMs: se.TtlMs, OpenedMs: se.OpenedMs, Ended: se.Ended,
+				Session: se.Session, Node: se.Node, Generation: se.Generation, OpenedMs: se.OpenedMs, Ended: se.Ended,
+				TtlMs: uint32(ttlOf(se).Milliseconds()),
 			}
 			if l := t.leases[se.Session]; l != nil {
 				info.LeftMs = max(0, time.Until(l.deadline).Milliseconds())

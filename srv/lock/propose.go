@@ -98,7 +98,8 @@ func footprintOf(c *command.LockCommand) *footprint {
 		f.addTxns(op.Txns.Txns...)
 	case *command.LockCommand_OpenSession, *command.LockCommand_EndSession, *command.LockCommand_Reap:
 		f.Values = []shortlease.Key{{Expires: true}}
-	case *command.LockCommand_Acquire, *command.LockCommand_Advance, *command.LockCommand_Compact:
+	case *command.LockCommand_Acquire, *command.LockCommand_Advance, *command.LockCommand_Compact,
+		*command.LockCommand_RestartSession:
 	default:
 		f.Values = []shortlease.Key{{}}
 	}

@@ -58,6 +58,7 @@ type term struct {
 // A lease is how long a session may still be silent.
 type lease struct {
 	ttl      time.Duration
+	serial   uint64 // of the session's record that ttl is from
 	node     uint64
 	deadline time.Time
 	ending   bool         // its end is proposed: never renewed again in this term
@@ -146,8 +147,8 @@ func (t *term) takeOver(ctx context.Context) bool {
 }
 
 func (t *term) openLocked(se *command.LockSession, extra time.Duration) {
-	ttl := time.Duration(se.TtlMs) * time.Millisecond
-	t.leases[se.Session] = &lease{ttl: ttl, node: se.Node, deadline: time.Now().Add(ttl + extra)}
+	ttl := ttlOf(se)
+	t.leases[se.Session] = &lease{ttl: ttl, serial: se.Serial, node: se.Node, deadline: time.Now().Add(ttl + extra)}
 }
 
 // observe hears of an applied event.

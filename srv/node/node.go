@@ -122,7 +122,6 @@ func Start(cfg Config) (_ *Node, err error) {
 	n.log = n.log.With("node", n.id.Node.String())
 	ctx = asDaemon(ctx, n.id.Node)
 	resuming := n.inherit()
-	defer resuming()
 	lis, err := n.open()
 	if err != nil {
 		return nil, err
@@ -130,6 +129,7 @@ func Start(cfg Config) (_ *Node, err error) {
 	if err := n.serve(ctx, lis); err != nil {
 		return n, err
 	}
+	resuming() // not after a failure: what is kept for open files must stay for another daemon
 	n.loops.Go(func() { n.awaitMap(ctx); started() })
 	return n, nil
 }

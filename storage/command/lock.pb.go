@@ -145,7 +145,7 @@ func (x LockEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockEvent_Kind.Descriptor instead.
 func (LockEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{33, 0}
+	return file_lock_proto_rawDescGZIP(), []int{34, 0}
 }
 
 // LockCommand is one replicated command. Paths are relative to /dc/lock, without slashes at either end; "" is its root.
@@ -171,6 +171,7 @@ type LockCommand struct {
 	//	*LockCommand_Settings
 	//	*LockCommand_Batch
 	//	*LockCommand_Txns
+	//	*LockCommand_RestartSession
 	Op            isLockCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -373,6 +374,15 @@ func (x *LockCommand) GetTxns() *LockTxns {
 	return nil
 }
 
+func (x *LockCommand) GetRestartSession() *LockRestartSession {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_RestartSession); ok {
+			return x.RestartSession
+		}
+	}
+	return nil
+}
+
 type isLockCommand_Op interface {
 	isLockCommand_Op()
 }
@@ -445,6 +455,10 @@ type LockCommand_Txns struct {
 	Txns *LockTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
 
+type LockCommand_RestartSession struct {
+	RestartSession *LockRestartSession `protobuf:"bytes,130,opt,name=restart_session,json=restartSession,proto3,oneof"` // format 0.13
+}
+
 func (*LockCommand_Create) isLockCommand_Op() {}
 
 func (*LockCommand_Put) isLockCommand_Op() {}
@@ -478,6 +492,8 @@ func (*LockCommand_Settings) isLockCommand_Op() {}
 func (*LockCommand_Batch) isLockCommand_Op() {}
 
 func (*LockCommand_Txns) isLockCommand_Op() {}
+
+func (*LockCommand_RestartSession) isLockCommand_Op() {}
 
 // LockTxns is transactions that run in order, each with its own revision and result.
 type LockTxns struct {
@@ -1949,6 +1965,76 @@ func (x *LockEndSession) GetEpoch() uint64 {
 	return 0
 }
 
+// LockRestartSession is a step of a planned restart of a session's node. It does nothing unless its serial is greater
+// than that of the last step, so a late copy is harmless.
+type LockRestartSession struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Session       uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	Serial        uint64                 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	RestartTtlMs  uint32                 `protobuf:"varint,3,opt,name=restart_ttl_ms,json=restartTtlMs,proto3" json:"restart_ttl_ms,omitempty"` // counts in place of a shorter time to live; 0: the restart is over
+	FirstOwner    uint64                 `protobuf:"varint,4,opt,name=first_owner,json=firstOwner,proto3" json:"first_owner,omitempty"`         // lower owners are of earlier daemons, and get nothing that they do not have already
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockRestartSession) Reset() {
+	*x = LockRestartSession{}
+	mi := &file_lock_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockRestartSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockRestartSession) ProtoMessage() {}
+
+func (x *LockRestartSession) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockRestartSession.ProtoReflect.Descriptor instead.
+func (*LockRestartSession) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LockRestartSession) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *LockRestartSession) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *LockRestartSession) GetRestartTtlMs() uint32 {
+	if x != nil {
+		return x.RestartTtlMs
+	}
+	return 0
+}
+
+func (x *LockRestartSession) GetFirstOwner() uint64 {
+	if x != nil {
+		return x.FirstOwner
+	}
+	return 0
+}
+
 // LockReap releases a bounded part of what ended sessions left.
 type LockReap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1959,7 +2045,7 @@ type LockReap struct {
 
 func (x *LockReap) Reset() {
 	*x = LockReap{}
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2057,7 @@ func (x *LockReap) String() string {
 func (*LockReap) ProtoMessage() {}
 
 func (x *LockReap) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2070,7 @@ func (x *LockReap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReap.ProtoReflect.Descriptor instead.
 func (*LockReap) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{20}
+	return file_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockReap) GetSession() uint64 {
@@ -2003,7 +2089,7 @@ type LockTakeOver struct {
 
 func (x *LockTakeOver) Reset() {
 	*x = LockTakeOver{}
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2101,7 @@ func (x *LockTakeOver) String() string {
 func (*LockTakeOver) ProtoMessage() {}
 
 func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2114,7 @@ func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTakeOver.ProtoReflect.Descriptor instead.
 func (*LockTakeOver) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{21}
+	return file_lock_proto_rawDescGZIP(), []int{22}
 }
 
 // LockCompact forgets history up to and including through, and removes a bounded part of it.
@@ -2041,7 +2127,7 @@ type LockCompact struct {
 
 func (x *LockCompact) Reset() {
 	*x = LockCompact{}
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2139,7 @@ func (x *LockCompact) String() string {
 func (*LockCompact) ProtoMessage() {}
 
 func (x *LockCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2152,7 @@ func (x *LockCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompact.ProtoReflect.Descriptor instead.
 func (*LockCompact) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{22}
+	return file_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockCompact) GetThrough() uint64 {
@@ -2089,7 +2175,7 @@ type LockSettings struct {
 
 func (x *LockSettings) Reset() {
 	*x = LockSettings{}
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2187,7 @@ func (x *LockSettings) String() string {
 func (*LockSettings) ProtoMessage() {}
 
 func (x *LockSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2200,7 @@ func (x *LockSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettings.ProtoReflect.Descriptor instead.
 func (*LockSettings) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{23}
+	return file_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockSettings) GetLockDelayMs() uint32 {
@@ -2167,7 +2253,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2179,7 +2265,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2192,7 +2278,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{24}
+	return file_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockResult) GetRevision() uint64 {
@@ -2311,7 +2397,7 @@ type LockFile struct {
 
 func (x *LockFile) Reset() {
 	*x = LockFile{}
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2323,7 +2409,7 @@ func (x *LockFile) String() string {
 func (*LockFile) ProtoMessage() {}
 
 func (x *LockFile) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2336,7 +2422,7 @@ func (x *LockFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFile.ProtoReflect.Descriptor instead.
 func (*LockFile) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{25}
+	return file_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockFile) GetPath() string {
@@ -2476,7 +2562,7 @@ type LockState struct {
 
 func (x *LockState) Reset() {
 	*x = LockState{}
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2574,7 @@ func (x *LockState) String() string {
 func (*LockState) ProtoMessage() {}
 
 func (x *LockState) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2587,7 @@ func (x *LockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockState.ProtoReflect.Descriptor instead.
 func (*LockState) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{26}
+	return file_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockState) GetRevision() uint64 {
@@ -2631,7 +2717,7 @@ type LockFiled struct {
 
 func (x *LockFiled) Reset() {
 	*x = LockFiled{}
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2729,7 @@ func (x *LockFiled) String() string {
 func (*LockFiled) ProtoMessage() {}
 
 func (x *LockFiled) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2742,7 @@ func (x *LockFiled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFiled.ProtoReflect.Descriptor instead.
 func (*LockFiled) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27}
+	return file_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockFiled) GetSegment() uint64 {
@@ -2715,7 +2801,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2813,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2826,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{28}
+	return file_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockQueue) GetHolders() uint32 {
@@ -2797,7 +2883,7 @@ type LockHold struct {
 
 func (x *LockHold) Reset() {
 	*x = LockHold{}
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2895,7 @@ func (x *LockHold) String() string {
 func (*LockHold) ProtoMessage() {}
 
 func (x *LockHold) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2908,7 @@ func (x *LockHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHold.ProtoReflect.Descriptor instead.
 func (*LockHold) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{29}
+	return file_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockHold) GetPath() string {
@@ -2897,21 +2983,25 @@ func (x *LockHold) GetCommand() string {
 
 // LockSession is a session of a node.
 type LockSession struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Session       uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	TtlMs         uint32                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	OpenedMs      int64                  `protobuf:"varint,5,opt,name=opened_ms,json=openedMs,proto3" json:"opened_ms,omitempty"`
-	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"` // what it held is being released
-	Lost          bool                   `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Session    uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	Node       uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Generation uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	TtlMs      uint32                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	OpenedMs   int64                  `protobuf:"varint,5,opt,name=opened_ms,json=openedMs,proto3" json:"opened_ms,omitempty"`
+	Ended      bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"` // what it held is being released
+	Lost       bool                   `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	// Of the last LockRestartSession; format 0.13.
+	Serial        uint64 `protobuf:"varint,130,opt,name=serial,proto3" json:"serial,omitempty"`
+	RestartTtlMs  uint32 `protobuf:"varint,131,opt,name=restart_ttl_ms,json=restartTtlMs,proto3" json:"restart_ttl_ms,omitempty"`
+	FirstOwner    uint64 `protobuf:"varint,132,opt,name=first_owner,json=firstOwner,proto3" json:"first_owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockSession) Reset() {
 	*x = LockSession{}
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +3013,7 @@ func (x *LockSession) String() string {
 func (*LockSession) ProtoMessage() {}
 
 func (x *LockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +3026,7 @@ func (x *LockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSession.ProtoReflect.Descriptor instead.
 func (*LockSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{30}
+	return file_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockSession) GetSession() uint64 {
@@ -2988,6 +3078,27 @@ func (x *LockSession) GetLost() bool {
 	return false
 }
 
+func (x *LockSession) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *LockSession) GetRestartTtlMs() uint32 {
+	if x != nil {
+		return x.RestartTtlMs
+	}
+	return 0
+}
+
+func (x *LockSession) GetFirstOwner() uint64 {
+	if x != nil {
+		return x.FirstOwner
+	}
+	return 0
+}
+
 // LockNode remembers the generation of a node's latest session.
 type LockNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2999,7 +3110,7 @@ type LockNode struct {
 
 func (x *LockNode) Reset() {
 	*x = LockNode{}
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3122,7 @@ func (x *LockNode) String() string {
 func (*LockNode) ProtoMessage() {}
 
 func (x *LockNode) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3135,7 @@ func (x *LockNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockNode.ProtoReflect.Descriptor instead.
 func (*LockNode) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{31}
+	return file_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockNode) GetGeneration() uint64 {
@@ -3053,7 +3164,7 @@ type LockHistory struct {
 
 func (x *LockHistory) Reset() {
 	*x = LockHistory{}
-	mi := &file_lock_proto_msgTypes[32]
+	mi := &file_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3176,7 @@ func (x *LockHistory) String() string {
 func (*LockHistory) ProtoMessage() {}
 
 func (x *LockHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[32]
+	mi := &file_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3189,7 @@ func (x *LockHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHistory.ProtoReflect.Descriptor instead.
 func (*LockHistory) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{32}
+	return file_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockHistory) GetRevision() uint64 {
@@ -3117,7 +3228,7 @@ type LockEvent struct {
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_lock_proto_msgTypes[33]
+	mi := &file_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3240,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[33]
+	mi := &file_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3253,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{33}
+	return file_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockEvent) GetKind() LockEvent_Kind {
@@ -3199,7 +3310,7 @@ var File_lock_proto protoreflect.FileDescriptor
 const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xcb\a\n" +
+	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x9a\b\n" +
 	"\vLockCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x123\n" +
 	"\x06create\x18\x02 \x01(\v2\x19.dc.command.v1.LockCreateH\x00R\x06create\x12*\n" +
@@ -3220,7 +3331,8 @@ const file_lock_proto_rawDesc = "" +
 	"\acompact\x18\x0f \x01(\v2\x1a.dc.command.v1.LockCompactH\x00R\acompact\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettings\x120\n" +
 	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batch\x12-\n" +
-	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txnsB\x04\n" +
+	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txns\x12M\n" +
+	"\x0frestart_session\x18\x82\x01 \x01(\v2!.dc.command.v1.LockRestartSessionH\x00R\x0erestartSessionB\x04\n" +
 	"\x02op\"6\n" +
 	"\bLockTxns\x12*\n" +
 	"\x04txns\x18\x01 \x03(\v2\x16.dc.command.v1.LockTxnR\x04txns\"}\n" +
@@ -3379,7 +3491,13 @@ const file_lock_proto_rawDesc = "" +
 	"\x0eLockEndSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"$\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x8d\x01\n" +
+	"\x12LockRestartSession\x12\x18\n" +
+	"\asession\x18\x01 \x01(\x04R\asession\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\x12$\n" +
+	"\x0erestart_ttl_ms\x18\x03 \x01(\rR\frestartTtlMs\x12\x1f\n" +
+	"\vfirst_owner\x18\x04 \x01(\x04R\n" +
+	"firstOwner\"$\n" +
 	"\bLockReap\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\"\x0e\n" +
 	"\fLockTakeOver\"'\n" +
@@ -3471,7 +3589,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x04node\x18\b \x01(\x04R\x04node\x12\x10\n" +
 	"\x03pid\x18\t \x01(\rR\x03pid\x12\x18\n" +
 	"\acommand\x18\n" +
-	" \x01(\tR\acommand\"\xb9\x01\n" +
+	" \x01(\tR\acommand\"\x9b\x02\n" +
 	"\vLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1e\n" +
@@ -3481,7 +3599,11 @@ const file_lock_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\rR\x05ttlMs\x12\x1b\n" +
 	"\topened_ms\x18\x05 \x01(\x03R\bopenedMs\x12\x14\n" +
 	"\x05ended\x18\x06 \x01(\bR\x05ended\x12\x12\n" +
-	"\x04lost\x18\a \x01(\bR\x04lost\"D\n" +
+	"\x04lost\x18\a \x01(\bR\x04lost\x12\x17\n" +
+	"\x06serial\x18\x82\x01 \x01(\x04R\x06serial\x12%\n" +
+	"\x0erestart_ttl_ms\x18\x83\x01 \x01(\rR\frestartTtlMs\x12 \n" +
+	"\vfirst_owner\x18\x84\x01 \x01(\x04R\n" +
+	"firstOwner\"D\n" +
 	"\bLockNode\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -3524,45 +3646,46 @@ func file_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_lock_proto_goTypes = []any{
-	(LockTxnOp_Kind)(0),     // 0: dc.command.v1.LockTxnOp.Kind
-	(LockEvent_Kind)(0),     // 1: dc.command.v1.LockEvent.Kind
-	(*LockCommand)(nil),     // 2: dc.command.v1.LockCommand
-	(*LockTxns)(nil),        // 3: dc.command.v1.LockTxns
-	(*LockBatch)(nil),       // 4: dc.command.v1.LockBatch
-	(*LockChange)(nil),      // 5: dc.command.v1.LockChange
-	(*LockOutcome)(nil),     // 6: dc.command.v1.LockOutcome
-	(*LockCreate)(nil),      // 7: dc.command.v1.LockCreate
-	(*LockGuard)(nil),       // 8: dc.command.v1.LockGuard
-	(*LockPut)(nil),         // 9: dc.command.v1.LockPut
-	(*LockRemove)(nil),      // 10: dc.command.v1.LockRemove
-	(*LockRename)(nil),      // 11: dc.command.v1.LockRename
-	(*LockSetAttr)(nil),     // 12: dc.command.v1.LockSetAttr
-	(*LockCaller)(nil),      // 13: dc.command.v1.LockCaller
-	(*LockTxn)(nil),         // 14: dc.command.v1.LockTxn
-	(*LockCondition)(nil),   // 15: dc.command.v1.LockCondition
-	(*LockTxnOp)(nil),       // 16: dc.command.v1.LockTxnOp
-	(*LockAcquire)(nil),     // 17: dc.command.v1.LockAcquire
-	(*LockRelease)(nil),     // 18: dc.command.v1.LockRelease
-	(*LockAdvance)(nil),     // 19: dc.command.v1.LockAdvance
-	(*LockOpenSession)(nil), // 20: dc.command.v1.LockOpenSession
-	(*LockEndSession)(nil),  // 21: dc.command.v1.LockEndSession
-	(*LockReap)(nil),        // 22: dc.command.v1.LockReap
-	(*LockTakeOver)(nil),    // 23: dc.command.v1.LockTakeOver
-	(*LockCompact)(nil),     // 24: dc.command.v1.LockCompact
-	(*LockSettings)(nil),    // 25: dc.command.v1.LockSettings
-	(*LockResult)(nil),      // 26: dc.command.v1.LockResult
-	(*LockFile)(nil),        // 27: dc.command.v1.LockFile
-	(*LockState)(nil),       // 28: dc.command.v1.LockState
-	(*LockFiled)(nil),       // 29: dc.command.v1.LockFiled
-	(*LockQueue)(nil),       // 30: dc.command.v1.LockQueue
-	(*LockHold)(nil),        // 31: dc.command.v1.LockHold
-	(*LockSession)(nil),     // 32: dc.command.v1.LockSession
-	(*LockNode)(nil),        // 33: dc.command.v1.LockNode
-	(*LockHistory)(nil),     // 34: dc.command.v1.LockHistory
-	(*LockEvent)(nil),       // 35: dc.command.v1.LockEvent
-	(*Refusal)(nil),         // 36: dc.command.v1.Refusal
+	(LockTxnOp_Kind)(0),        // 0: dc.command.v1.LockTxnOp.Kind
+	(LockEvent_Kind)(0),        // 1: dc.command.v1.LockEvent.Kind
+	(*LockCommand)(nil),        // 2: dc.command.v1.LockCommand
+	(*LockTxns)(nil),           // 3: dc.command.v1.LockTxns
+	(*LockBatch)(nil),          // 4: dc.command.v1.LockBatch
+	(*LockChange)(nil),         // 5: dc.command.v1.LockChange
+	(*LockOutcome)(nil),        // 6: dc.command.v1.LockOutcome
+	(*LockCreate)(nil),         // 7: dc.command.v1.LockCreate
+	(*LockGuard)(nil),          // 8: dc.command.v1.LockGuard
+	(*LockPut)(nil),            // 9: dc.command.v1.LockPut
+	(*LockRemove)(nil),         // 10: dc.command.v1.LockRemove
+	(*LockRename)(nil),         // 11: dc.command.v1.LockRename
+	(*LockSetAttr)(nil),        // 12: dc.command.v1.LockSetAttr
+	(*LockCaller)(nil),         // 13: dc.command.v1.LockCaller
+	(*LockTxn)(nil),            // 14: dc.command.v1.LockTxn
+	(*LockCondition)(nil),      // 15: dc.command.v1.LockCondition
+	(*LockTxnOp)(nil),          // 16: dc.command.v1.LockTxnOp
+	(*LockAcquire)(nil),        // 17: dc.command.v1.LockAcquire
+	(*LockRelease)(nil),        // 18: dc.command.v1.LockRelease
+	(*LockAdvance)(nil),        // 19: dc.command.v1.LockAdvance
+	(*LockOpenSession)(nil),    // 20: dc.command.v1.LockOpenSession
+	(*LockEndSession)(nil),     // 21: dc.command.v1.LockEndSession
+	(*LockRestartSession)(nil), // 22: dc.command.v1.LockRestartSession
+	(*LockReap)(nil),           // 23: dc.command.v1.LockReap
+	(*LockTakeOver)(nil),       // 24: dc.command.v1.LockTakeOver
+	(*LockCompact)(nil),        // 25: dc.command.v1.LockCompact
+	(*LockSettings)(nil),       // 26: dc.command.v1.LockSettings
+	(*LockResult)(nil),         // 27: dc.command.v1.LockResult
+	(*LockFile)(nil),           // 28: dc.command.v1.LockFile
+	(*LockState)(nil),          // 29: dc.command.v1.LockState
+	(*LockFiled)(nil),          // 30: dc.command.v1.LockFiled
+	(*LockQueue)(nil),          // 31: dc.command.v1.LockQueue
+	(*LockHold)(nil),           // 32: dc.command.v1.LockHold
+	(*LockSession)(nil),        // 33: dc.command.v1.LockSession
+	(*LockNode)(nil),           // 34: dc.command.v1.LockNode
+	(*LockHistory)(nil),        // 35: dc.command.v1.LockHistory
+	(*LockEvent)(nil),          // 36: dc.command.v1.LockEvent
+	(*Refusal)(nil),            // 37: dc.command.v1.Refusal
 }
 var file_lock_proto_depIdxs = []int32{
 	7,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
@@ -3576,48 +3699,49 @@ var file_lock_proto_depIdxs = []int32{
 	19, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
 	20, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
 	21, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
-	22, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
-	23, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
-	24, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
-	25, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
+	23, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
+	24, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
+	25, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
+	26, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
 	4,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
 	3,  // 16: dc.command.v1.LockCommand.txns:type_name -> dc.command.v1.LockTxns
-	14, // 17: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
-	5,  // 18: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
-	13, // 19: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
-	9,  // 20: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	17, // 21: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	18, // 22: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
-	13, // 23: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 24: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	13, // 25: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 26: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	13, // 27: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 28: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 29: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
-	13, // 30: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
-	15, // 31: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	16, // 32: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	16, // 33: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	13, // 34: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
-	36, // 35: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
-	0,  // 36: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	13, // 37: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
-	27, // 38: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	27, // 39: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	6,  // 40: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	26, // 41: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
-	36, // 42: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
-	35, // 43: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 44: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	27, // 45: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	31, // 46: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	27, // 47: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	48, // [48:48] is the sub-list for method output_type
-	48, // [48:48] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	22, // 17: dc.command.v1.LockCommand.restart_session:type_name -> dc.command.v1.LockRestartSession
+	14, // 18: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
+	5,  // 19: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
+	13, // 20: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
+	9,  // 21: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	17, // 22: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 23: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	13, // 24: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 25: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	13, // 26: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 27: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 28: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 29: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 30: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	13, // 31: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
+	15, // 32: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	16, // 33: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	16, // 34: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	13, // 35: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	37, // 36: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
+	0,  // 37: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	13, // 38: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
+	28, // 39: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	28, // 40: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	6,  // 41: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	27, // 42: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
+	37, // 43: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
+	36, // 44: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 45: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	28, // 46: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	32, // 47: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	28, // 48: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	49, // [49:49] is the sub-list for method output_type
+	49, // [49:49] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -3644,17 +3768,18 @@ func file_lock_proto_init() {
 		(*LockCommand_Settings)(nil),
 		(*LockCommand_Batch)(nil),
 		(*LockCommand_Txns)(nil),
+		(*LockCommand_RestartSession)(nil),
 	}
 	file_lock_proto_msgTypes[10].OneofWrappers = []any{}
 	file_lock_proto_msgTypes[13].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[23].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_proto_rawDesc), len(file_lock_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

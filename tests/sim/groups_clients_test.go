@@ -15,6 +15,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/lock"
 )
 
 // neverReturned is the return time of an operation whose outcome is unknown.
@@ -160,6 +161,9 @@ func (c *groupClient) lockOrUnlock() {
 	change := &command.LockChange{Acquire: acquire}
 	if op.release {
 		change = &command.LockChange{Release: &command.LockRelease{Path: "l", Session: 1, Owner: op.owner}}
+	}
+	if c.holds && c.seq%4 == 0 { // steps of a restart, in any order, leave the holder alone
+		c.propose(lock.Command(&command.LockRestartSession{Session: 1, Serial: c.seq, RestartTtlMs: uint32(c.id % 2)}))
 	}
 	call, ret, token := now(), int64(neverReturned), uint64(0)
 	result, ok := c.propose(lockChange(change))

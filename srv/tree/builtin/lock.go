@@ -28,9 +28,11 @@ func (b *set) lockTree() tree.Tree {
 		kind := service.Kind()
 		kind.UsesReserve = true
 		b.locks = client.NewLockWithTTL(env.Client, b.core.SessionTTL)
+		b.locks.Resume(env.Inherited)
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"lock": lockfs.New(b.locks)}, Kinds: []replica.Kind{kind},
-			CheckFence: b.locks.HeldUnder, Close: b.locks.Close, Guard: service.Guard(),
+			CheckFence: b.locks.HeldUnder, Guard: service.Guard(), PrepareRestart: b.locks.PrepareRestart,
+			Close: func(ctx context.Context) error { return b.locks.Suspend(ctx, env.Handover()) },
 		}, nil
 	}}
 }

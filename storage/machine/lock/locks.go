@@ -14,8 +14,12 @@ func (s *stage) acquire(c *command.LockAcquire, who *command.LockCaller) (*comma
 	if err := checkLockName(op, c.Path); err != nil {
 		return nil, err
 	}
-	if s.session(c.Session) == nil {
+	se := s.session(c.Session)
+	if se == nil {
 		return nil, sessionEnded(op, c.Path, c.Session)
+	}
+	if c.Owner < se.FirstOwner && Holder(s, c.Path, c.Session, c.Owner) == nil {
+		return nil, lateRequest(op, c.Path)
 	}
 	if Queue(s, c.Path) != nil { // else nobody has anything of it; looking for rows that never were is the dearest read
 		if res, err := s.again(op, c); res != nil || err != nil {
@@ -257,8 +261,10 @@ func (s *stage) keep(op, path string, f *command.LockFile, session, owner uint64
 	if session == 0 {
 		return dc.Errorf(dc.Invalid, op, path, "files of an ephemeral directory are made by opening them, and live while they are held open")
 	}
-	if s.session(session) == nil {
+	if se := s.session(session); se == nil {
 		return sessionEnded(op, path, session)
+	} else if owner < se.FirstOwner {
+		return lateRequest(op, path)
 	}
 	key := holderKey(rowKeep, path, session, owner)
 	if b, ok := s.Get(key); ok && number(b) == f.Created {

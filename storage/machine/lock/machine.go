@@ -92,6 +92,8 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 		return s.openSession(op.OpenSession)
 	case *command.LockCommand_EndSession:
 		return s.endSession(op.EndSession)
+	case *command.LockCommand_RestartSession:
+		return s.restartSession(op.RestartSession)
 	case *command.LockCommand_Reap:
 		return s.reapSession(op.Reap)
 	case *command.LockCommand_TakeOver:
@@ -163,6 +165,8 @@ func Command(op any) *command.LockCommand {
 		c.Op = &command.LockCommand_OpenSession{OpenSession: op}
 	case *command.LockEndSession:
 		c.Op = &command.LockCommand_EndSession{EndSession: op}
+	case *command.LockRestartSession:
+		c.Op = &command.LockCommand_RestartSession{RestartSession: op}
 	case *command.LockReap:
 		c.Op = &command.LockCommand_Reap{Reap: op}
 	case *command.LockTakeOver:

@@ -31,10 +31,15 @@ type (
 		holders, queue []modelHold
 		freeAt         int64
 	}
+	modelRestart struct {
+		serial, firstOwner uint64
+		ttlMs              uint32
+	}
 	model struct {
 		files    map[string]modelFile
 		locks    map[string]*modelLock
 		sessions map[uint64]bool
+		restarts map[uint64]modelRestart
 		fence    uint64 // the last one granted
 	}
 )
@@ -183,6 +188,9 @@ func (m *model) acquire(clock int64, path string, h modelHold, wait bool) (kind 
 		return dc.Stale, false
 	}
 	l := m.lock(path)
+	if h.owner < m.restarts[h.session].firstOwner && index(l.holders, h.session, h.owner) < 0 {
+		return dc.Stale, false
+	}
 	before := modelLock{slices.Clone(l.holders), slices.Clone(l.queue), l.freeAt}
 	defer func() {
 		if kind != 0 {
@@ -229,6 +237,16 @@ func (m *model) release(clock int64, path string, session, owner uint64) {
 		l.queue = slices.Delete(l.queue, i, i+1)
 	}
 	l.promote(clock)
+}
+
+func (m *model) restart(c *command.LockRestartSession) dc.Kind {
+	if !m.sessions[c.Session] {
+		return dc.Stale
+	}
+	if last := m.restarts[c.Session]; c.Serial > last.serial {
+		m.restarts[c.Session] = modelRestart{c.Serial, max(last.firstOwner, c.FirstOwner), c.RestartTtlMs}
+	}
+	return 0
 }
 
 func (m *model) end(clock int64, session uint64, delay int64) {
@@ -298,6 +316,11 @@ func (h *history) check() {
 		h.checkFiles(r)
 		for _, path := range modelLocks {
 			h.checkLock(r, path)
+		}
+		for _, se := range lock.Sessions(r, 0, 100) {
+			if got, want := (modelRestart{se.Serial, se.FirstOwner, se.RestartTtlMs}), h.m.restarts[se.Session]; got != want {
+				h.t.Fatalf("session %d: got %v, the model says %v", se.Session, got, want)
+			}
 		}
 		next := uint64(1)
 		for x := range lock.History(r, 1) {
@@ -380,6 +403,7 @@ func TestRandomHistoriesAgainstTheModel(t *testing.T) {
 			return strings.TrimPrefix(rapid.SampledFrom(modelDirs).Draw(t, "dir")+"/"+rapid.SampledFrom(modelNames).Draw(t, "name"), "/")
 		})
 		generation := map[uint64]uint64{}
+		h.m.restarts = map[uint64]modelRestart{}
 		session := func() uint64 { return rapid.Uint64Range(1, 4).Draw(t, "session") }
 		t.Repeat(map[string]func(*rapid.T){
 			"put": func(t *rapid.T) {
@@ -426,6 +450,13 @@ func TestRandomHistoriesAgainstTheModel(t *testing.T) {
 					delay = 0
 				}
 				h.m.end(h.run.Clock(), s, delay)
+			},
+			"restart session": func(t *rapid.T) {
+				c := &command.LockRestartSession{
+					Session: session(), Serial: rapid.Uint64Range(0, 4).Draw(t, "serial"),
+					RestartTtlMs: rapid.Uint32Range(0, 2).Draw(t, "ttl"), FirstOwner: rapid.Uint64Range(0, 3).Draw(t, "first"),
+				}
+				h.want(c, h.m.restart(c))
 			},
 			"acquire": func(t *rapid.T) {
 				p, wait := rapid.SampledFrom(modelLocks).Draw(t, "lock"), rapid.Bool().Draw(t, "wait")

@@ -38,6 +38,23 @@ func (s *stage) openSession(c *command.LockOpenSession) (*command.LockResult, er
 	return &command.LockResult{Session: se.Session}, nil
 }
 
+func (s *stage) restartSession(c *command.LockRestartSession) (*command.LockResult, error) {
+	se := s.session(c.Session)
+	if se == nil {
+		return nil, sessionEnded("lock.session", "", c.Session)
+	}
+	if c.Serial > se.Serial {
+		se.Serial, se.RestartTtlMs, se.FirstOwner = c.Serial, c.RestartTtlMs, max(se.FirstOwner, c.FirstOwner)
+		s.put(numberKey(rowSession, se.Session), se)
+	}
+	return &command.LockResult{}, nil
+}
+
+// lateRequest refuses what an earlier daemon asked for just before it stopped. Nobody would release it.
+func lateRequest(op, path string) error {
+	return dc.Errorf(dc.Stale, op, path, "the request comes from a daemon that has been restarted since")
+}
+
 func (s *stage) endSession(c *command.LockEndSession) (*command.LockResult, error) {
 	if c.Epoch != 0 && c.Epoch != s.state.Epoch {
 		return nil, dc.Errorf(dc.Conflict, "lock.session", "", "session %d was counted out in epoch %d; another leader has taken over since (epoch %d)",
