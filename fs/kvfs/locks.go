@@ -49,6 +49,9 @@ type rowLocks struct {
 
 	mu     sync.Mutex
 	leases map[leaseID]*rowLease
+
+	lastID    uint64                 // of a lockHandle
+	unclaimed map[uint64]*lockHandle // of the previous daemon, by id
 }
 
 // A rowLease exists while a process of this node holds or wants the lock.
@@ -76,6 +79,7 @@ type lockHandle struct {
 	locks  *rowLocks
 	row    rowID
 	name   string
+	id     uint64 // given when it is saved for the next daemon
 	locked atomic.Bool
 	dead   atomic.Pointer[dc.Error] // a lock was lost: the answer to everything from then on
 }

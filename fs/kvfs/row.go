@@ -37,6 +37,11 @@ func (f *row) Attr(ctx context.Context) (synth.Attr, error) {
 }
 
 func (f *row) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	if saved, resumed, err := synth.Resumed[savedHandle](ctx); err != nil {
+		return nil, err
+	} else if resumed {
+		return f.resume(ctx, saved), nil
+	}
 	// The look-up just before has seen the row: which one it was is all that an open row remembers. Every read and write asks for itself.
 	r := f.sight.last.Load()
 	if r == nil {

@@ -68,9 +68,14 @@ func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
 }
 
 func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	saved, resumed, err := synth.Resumed[savedHandle](ctx)
+	if err != nil {
+		return nil, err
+	} else if resumed {
+		return f.resume(ctx, saved), nil
+	}
 	h := newHandle(f.store, f.path)
 	var got client.LockFile
-	var err error
 	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
 		got, h.keep, err = f.store.Keep(ctx, f.path, false, 0o666)
 	} else {
@@ -85,7 +90,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 		}
 		return nil, err
 	}
-	h.created = got.Created
+	h.created, h.sight = got.Created, &f.sight
 	h.Handle = f.shared.values.Open(ctx, f.Key(), content{h}, flags, versionOf(got))
 	return h, nil
 }
@@ -118,6 +123,7 @@ func (d *dir) createFile(
 	created := d.node(path, f)
 	if n, ok := created.(*file); ok {
 		n.creator.Set(ctx)
+		h.sight = &n.sight
 	}
 	return created, h, nil
 }

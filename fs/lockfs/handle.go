@@ -19,6 +19,7 @@ type handle struct {
 	path    string
 	created dc.Revision       // of the file that was opened
 	keep    *client.LockLease // of an ephemeral file; nil otherwise
+	sight   *sight            // of the file's node
 	turn    chan struct{}     // holds a token while no lock call is under way
 
 	mu     sync.Mutex

@@ -50,6 +50,7 @@ type member struct {
 	mount *fs.Mounted
 	wire  *wire
 	lock  *client.Lock
+	now   func() time.Duration
 	skew  atomic.Int64 // added to the clock that the session trusts
 }
 
@@ -66,9 +67,8 @@ func members(t *testing.T, n int) []*member {
 	var out []*member
 	for i := range n {
 		m := &member{wire: &wire{Local: local}}
-		m.lock = client.NewLockAt(client.New(client.Config{Node: dc.NodeID(i + 1), Nodes: m.wire, Directory: m.wire}), func() time.Duration {
-			return time.Since(start) + time.Duration(m.skew.Load())
-		})
+		m.now = func() time.Duration { return time.Since(start) + time.Duration(m.skew.Load()) }
+		m.lock = client.NewLockAt(client.New(client.Config{Node: dc.NodeID(i + 1), Nodes: m.wire, Directory: m.wire}), m.now)
 		var err error
 		m.mount, err = fs.Mount(fs.Config{
 			Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: dc.NodeID(i + 1), Rooms: map[string]synth.Dir{"lock": lockfs.New(m.lock)},

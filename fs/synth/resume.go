@@ -41,6 +41,7 @@ type inheritance struct {
 	control func(dir uint64) Dir
 	cancel  context.CancelFunc
 	resumed chan struct{}
+	ofNode  map[uint64][]uint64 // the numbers of the inherited handles
 
 	// Under Server.mu.
 	resuming map[uint64]chan struct{} // closed when the handle has been resumed or lost
@@ -73,8 +74,9 @@ func (s *Server) Resume(r Resumption) {
 	}
 	var ctx context.Context
 	ctx, s.cancel = context.WithTimeout(context.Background(), dc.JobRestartLease)
+	s.ofNode = map[uint64][]uint64{}
 	for _, h := range saved.Handles {
-		s.resuming[h.Number] = make(chan struct{})
+		s.resuming[h.Number], s.ofNode[h.Node] = make(chan struct{}), append(s.ofNode[h.Node], h.Number)
 	}
 	for _, d := range saved.Dirs {
 		s.resuming[d.Number] = make(chan struct{})
@@ -259,12 +261,17 @@ func (s *Server) reopen(ctx context.Context, id uint64, flags uint32) (target, H
 	if err != errGone || t.route == nil || t.route.data != 0 {
 		return t, nil, cmp.Or(err, errGone)
 	}
-	dir, walkErr := s.walk(AsNode(ctx), t.route.parent)
+	name, above := t.route.name, t.route.parent
+	dir, walkErr := s.walk(AsNode(ctx), above)
+	for walkErr == errGone && above != nil && above.data == 0 {
+		name, above = above.name+"/"+name, above.parent
+		dir, walkErr = s.walk(AsNode(ctx), above)
+	}
 	parent, ok := dir.(Reopener)
 	if !ok {
 		return t, nil, cmp.Or(walkErr, err)
 	}
-	n, h, err := parent.Reopen(ctx, t.route.name, flags)
+	n, h, err := parent.Reopen(ctx, name, flags)
 	if err != nil {
 		return t, nil, err
 	}

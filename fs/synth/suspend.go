@@ -28,7 +28,8 @@ type (
 	Reopenable interface {
 		Reopenable() bool
 	}
-	// A Reopener is a Dir that resumes the handles of files which Lookup does not find, such as removed ones.
+	// A Reopener is a Dir that resumes the handles of files which Lookup does not find, such as removed ones. If
+	// the file's directory is gone too, the nearest one that is left is asked, and name is the path from there.
 	Reopener interface {
 		Reopen(ctx context.Context, name string, flags uint32) (Node, Handle, error)
 	}

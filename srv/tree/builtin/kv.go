@@ -37,11 +37,13 @@ func (b *set) kvTree() tree.Tree {
 			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.tables.Reach, Leases: true,
 			Format013: env.Format013,
 		})
+		files := kvfs.NewTree(b.tables, b.locks, env.Inherited)
 		return tree.Parts{
-			Dirs:  map[string]synth.Dir{"kv": kvfs.NewWithLocks(b.tables, b.locks)},
+			Dirs:  map[string]synth.Dir{"kv": files.Root()},
+			Run:   []tree.Loop{files.Run},
 			Kinds: []replica.Kind{service.Kind()},
 			Guard: service.Guard(),
-			Close: func(context.Context) error { leases.Close(); return nil },
+			Close: func(context.Context) error { leases.Close(); return files.Suspend(env.Handover()) },
 		}, nil
 	}}
 }
