@@ -51,6 +51,19 @@ func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name
 		held.session, _ = os.Open(path) // a task may be given the lock's directory alone
 		defer held.session.Close()
 	}
+	// Nothing runs yet, so this check may wait for a daemon that is restarting.
+	var trusted time.Time
+	if err := until(ctx, func() error {
+		asked := time.Now()
+		left, err := held.check()
+		trusted = asked.Add(left)
+		return err
+	}); ctx.Err() != nil {
+		return ctx.Err()
+	} else if err != nil {
+		fmt.Fprintf(env.Stderr, "dcctl: lock %s was lost (%v); its command was not started\n", name, err)
+		return exitError(exitLockLost)
+	}
 	family, err := adoptOrphans()
 	if err != nil {
 		return err
@@ -70,7 +83,7 @@ func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name
 	}()
 	go family.reap(cmd.Process.Pid, ended)
 
-	if lost := held.watch(ctx, ended); lost != nil {
+	if lost := held.watch(ctx, trusted, ended); lost != nil {
 		family.end(lostGrace)
 		<-ended
 		if ctx.Err() != nil {
@@ -96,8 +109,8 @@ type heldLock struct {
 
 // watch returns nil if the lock is still held after ended is closed, and otherwise why it cannot be trusted. A daemon
 // that is stopped answers nothing, so the lock is also given up when the time that it last vouched for has passed.
-func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
-	trusted := time.Now().Add(dc.MinSessionTTL - dc.LockSessionMargin)
+// Before a planned restart it vouches for the time that its successor may take.
+func (l heldLock) watch(ctx context.Context, trusted time.Time, ended <-chan struct{}) error {
 	for last := false; ; {
 		asked := time.Now()
 		if asked.After(trusted) { // this process was stopped, and the daemon may have kept the lock meanwhile
@@ -118,6 +131,9 @@ func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
 		}
 		if err != nil || last {
 			return err
+		}
+		if time.Since(asked) > lockCheckEvery && trusted.After(asked.Add(left)) {
+			continue // the answer has waited for a restart, so counting from the question leaves too little
 		}
 		trusted = asked.Add(left)
 		select {
@@ -140,7 +156,7 @@ func (l heldLock) check() (time.Duration, error) {
 			left, _ = units.ParseSignedDuration(strings.TrimSpace(word))
 		}
 	}
-	// Closing any descriptor of a lost lock is ESTALE.
+	// Closing any descriptor of a lost lock is ESTALE. That includes a crash, after which left is of another session.
 	fd, err := unix.FcntlInt(l.file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return 0, err
