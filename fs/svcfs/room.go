@@ -121,9 +121,12 @@ type waiting struct {
 }
 
 func (w waiting) Lookup(_ context.Context, name string) (synth.Node, error) {
-	return synth.Stream(w.Key()+"/"+name, synth.StreamSpec{Open: func(context.Context, uint32) (synth.Source, error) {
-		return synth.Once(func(ctx context.Context) ([]byte, error) { return w.wait(ctx, name) }), nil
-	}}), nil
+	return synth.Stream(w.Key()+"/"+name, synth.StreamSpec{
+		Repeatable: true,
+		Open: func(context.Context, uint32) (synth.Source, error) {
+			return synth.Once(func(ctx context.Context) ([]byte, error) { return w.wait(ctx, name) }), nil
+		},
+	}), nil
 }
 
 // PolicyPath implements synth.PathMapper.

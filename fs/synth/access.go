@@ -24,6 +24,7 @@ func WithGroups(ctx context.Context) context.Context {
 	if p.Groups = Groups(v.pid); p.Groups == nil {
 		p.Groups = []uint32{}
 	}
+	KeepGroups(ctx, p.Groups)
 	return dc.WithPrincipal(ctx, p)
 }
 
@@ -38,9 +39,10 @@ func Creating(ctx context.Context) dc.Principal {
 	status := readStatus(v.pid)
 	if v.lacksGroups(p) {
 		p.Groups = append([]uint32{}, status.groups()...)
+		KeepGroups(ctx, p.Groups)
 	}
 	umask, _ := strconv.ParseUint(string(status.line("Umask")), 8, 32)
-	p.Umask = uint32(umask)
+	p.Umask = keepUmask(ctx, uint32(umask))
 	return p
 }
 

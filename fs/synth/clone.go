@@ -29,6 +29,10 @@ type CloneSpec struct {
 	AsOpener bool
 	// Question says that no request changes anything, so a task may write one under a read-only mount.
 	Question bool
+	// Repeatable is for a Question, and means what it does in a [StreamSpec].
+	Repeatable bool
+	// Writers are those whom Wrote tells. They are saved and restored with the handle. Optional.
+	Writers *Writers
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
 	// Usage is the text that tells how to use the file, with a final newline.
@@ -68,7 +72,7 @@ func (f *cloneFile) Open(ctx context.Context, _ uint32) (Handle, error) {
 	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
 	h.turn <- struct{}{}
-	return h, nil
+	return h, h.resume(ctx)
 }
 
 type cloneHandle struct {
@@ -78,17 +82,20 @@ type cloneHandle struct {
 
 	interrupted bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
+	crashed bool // nothing was written since a crash, which may have lost the end of an answer; guarded by the turn
+
 	// writing is true from a write until a close. A release without a close is the daemon's end, and the request may be half of one.
 	writing atomic.Bool
 
-	mu      sync.Mutex
-	request []byte
-	fence   dc.Fence      // that it was written under
-	resumed bool          // request is one that a read has tried: only another read commits it
-	dirty   bool          // request has bytes that were neither committed nor refused
-	refused bool          // the last validation failed: closing the file must not commit it
-	settled chan struct{} // not nil from a successful validation until the commit
-	answer  *cursor       // what reads give, once committed
+	mu       sync.Mutex
+	request  []byte
+	fence    dc.Fence      // that it was written under
+	resumed  bool          // request is one that a read has tried: only another read commits it
+	dirty    bool          // request has bytes that were neither committed nor refused
+	refused  bool          // the last validation failed: closing the file must not commit it
+	settled  chan struct{} // not nil from a successful validation until the commit
+	answer   *cursor       // what reads give, once committed
+	question []byte        // the request of answer, if the file is a Question
 }
 
 func (h *cloneHandle) Stream() bool  { return true }
@@ -108,7 +115,7 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		}
 		h.answer, h.request = nil, nil
 	}
-	h.interrupted = false
+	h.interrupted, h.crashed = false, false
 	if h.fence = dc.FenceOf(ctx); h.resumed {
 		h.request, h.resumed = nil, false
 	}
@@ -182,6 +189,8 @@ func (h *cloneHandle) answerOf(ctx context.Context) (*cursor, error) {
 	switch {
 	case answer != nil:
 		return answer, nil
+	case h.crashed:
+		return nil, errCrashed("read", PathOf(ctx, h.f.key))
 	case !dirty && h.interrupted: // a program that repeats the read after EINTR must not take the usage for an answer
 		return nil, dc.Errorf(dc.Unavailable, "read", PathOf(ctx, h.f.key),
 			"the request was interrupted, and may have taken effect")
@@ -207,6 +216,9 @@ func (h *cloneHandle) commit(ctx context.Context) (Source, error) {
 	h.mu.Lock()
 	request := h.request
 	h.request, h.dirty = nil, false
+	if h.f.s.Question {
+		h.question = request
+	}
 	if !h.fence.IsZero() {
 		ctx = dc.WithFence(ctx, h.fence)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/strict"
 )
 
@@ -76,8 +78,12 @@ func (f *ctlFile) Attr(ctx context.Context) (Attr, error) {
 // Parallel keeps the kernel from mixing up the owners that two users see.
 func (f *ctlFile) Parallel() bool { return f.s.AdminPath != "" }
 
-func (f *ctlFile) Open(context.Context, uint32) (Handle, error) {
-	return &ctlHandle{valueHandle: valueHandle{f: &f.valueFile}, ctl: f}, nil
+func (f *ctlFile) Open(ctx context.Context, _ uint32) (Handle, error) {
+	h := &ctlHandle{valueHandle: valueHandle{f: &f.valueFile}, ctl: f}
+	saved, _, err := Resumed[savedCtl](ctx)
+	h.restore(saved.savedValue)
+	h.cut.Store(saved.Cut)
+	return h, err
 }
 
 // path is what errors call the file.
@@ -88,6 +94,17 @@ type ctlHandle struct {
 	ctl *ctlFile
 	cut atomic.Bool // a write has ended within a line, against CtlSpec.WholeLines
 }
+
+type savedCtl struct {
+	savedValue
+	Cut bool `json:",omitempty"`
+}
+
+func (h *ctlHandle) Suspend(context.Context) (json.RawMessage, error) {
+	return handover.Marshal(savedCtl{h.save(), h.cut.Load()})
+}
+
+func (h *ctlHandle) CrashState() (json.RawMessage, bool) { return crashedState, !h.cut.Load() }
 
 // mayTakeLong tells whether a write may contain the command CtlSpec.Long.
 func (h *ctlHandle) mayTakeLong(data []byte) bool {

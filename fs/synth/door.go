@@ -90,6 +90,7 @@ type operation struct {
 	caller     dc.Principal          // before logins were looked at
 	generation uint64                // of the door's Auth when they were
 	opener     *Opener               // of the handle that a blocking operation waits on
+	opens      *Opener               // of the handle that the operation opens
 	resumes    *SavedOpener          // see [Door.ResumeContext]
 	refused    atomic.Pointer[error] // why the opener's check has ended it
 

@@ -1,6 +1,9 @@
 package synth
 
 import (
+	"context"
+	"slices"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/srv/dc"
@@ -114,4 +117,24 @@ func (s *Server) forgetLost(fh uint64) {
 func (s *Server) HasHandle(fh uint64) bool {
 	_, ok := s.handle(fh)
 	return ok
+}
+
+// awaitResumedAll returns false if ctx ends first.
+func (s *Server) awaitResumedAll(ctx context.Context, handles []uint64) bool {
+	return !slices.ContainsFunc(handles, func(fh uint64) bool { return !s.awaitResumed(ctx.Done(), fh) })
+}
+
+// awaitHandlesOf waits until the handles of a node have been resumed, for the request h. Its size, or a new handle, may
+// depend on their state.
+func (s *Server) awaitHandlesOf(h *fuse.InHeader, node uint64) fuse.Status {
+	handles := s.ofNode[node]
+	if len(handles) == 0 || s.awaitResumedAll(ended, handles) {
+		return fuse.OK
+	}
+	ctx, done := s.door.Context(nil, h, dc.JobRestartLease+dc.OpTimeout)
+	defer done()
+	if !s.awaitResumedAll(ctx, handles) {
+		return s.door.Status(ctx, ctx.Err())
+	}
+	return fuse.OK
 }

@@ -20,11 +20,6 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 	if !ok {
 		return fuse.Status(unix.EISDIR)
 	}
-	for _, fh := range s.ofNode[in.NodeId] { // a new handle may depend on them, as on a truncation that is pending
-		if !s.awaitResumedFor(cancel, &in.InHeader, fh) {
-			return fuse.EINTR
-		}
-	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	by, err := s.mayOpen(ctx, at, in.Flags)

@@ -1,7 +1,9 @@
 package synth
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
 
 const (
@@ -39,7 +42,14 @@ func (f *listingFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 		return nil, dc.Errorf(dc.Denied, "open", f.key, "the file is read-only")
 	}
 	opener, _ := dc.PrincipalOf(WithGroups(ctx))
-	return &listingHandle{listingFile: f, opener: opener, turn: make(chan struct{}, 1)}, nil
+	h := &listingHandle{listingFile: f, opener: opener, turn: make(chan struct{}, 1)}
+	saved, _, err := Resumed[savedListing](ctx)
+	if saved.Crashed {
+		h.source = &rest{end: errCrashed("read", f.key)}
+	} else if len(saved.Window) > 0 {
+		h.source, h.window, h.base = &rest{end: cmp.Or(saved.Failed.Restore(), io.EOF)}, saved.Window, saved.Base
+	}
+	return h, err
 }
 
 type listingHandle struct {
@@ -97,6 +107,29 @@ func (h *listingHandle) Release() {
 	defer func() { <-h.turn }()
 	h.stop()
 }
+
+// A savedListing has all that is left to read.
+type savedListing struct {
+	Window  []byte      `json:",omitempty"`
+	Base    int64       `json:",omitempty"`
+	Failed  *SavedError `json:",omitempty"` // follows the window
+	Crashed bool        `json:",omitempty"`
+}
+
+func (h *listingHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	saved := savedListing{Base: h.base}
+	if r, ok := h.source.(*rest); len(h.window) > 0 {
+		window, end := readAhead(ctx, h.source, h.window)
+		saved.Window, saved.Failed = window, saveEnd(cmp.Or(end, errNotResumable))
+	} else {
+		saved.Crashed = ok && dc.KindOf(r.end) == dc.Stale
+	}
+	h.stop()
+	h.source = nil
+	return handover.Marshal(saved)
+}
+
+func (h *listingHandle) CrashState() (json.RawMessage, bool) { return crashedState, true }
 
 func (h *listingHandle) stop() {
 	if h.source != nil {

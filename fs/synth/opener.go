@@ -16,11 +16,16 @@ import (
 type Opener struct {
 	door   *Door
 	caller dc.Principal // before logins were looked at
+	who    dc.Principal // after that, at the open
 	uid    uint32       // of the principal that opened
 	check  func(context.Context) error
 	last   atomic.Pointer[verdict]
 
 	changes dc.Right // dc.MayWrite if the handle needs the lease of its task
+
+	// What the open has read from /proc. The process may have ended by the time that the handle is resumed.
+	groups atomic.Pointer[[]uint32]
+	umask  atomic.Pointer[uint32]
 }
 
 // A verdict is the result of an opener's check in one generation.
@@ -33,12 +38,8 @@ type verdict struct {
 // NewOpener runs check for the request of ctx, which comes from [Door.Context], and keeps it for later requests on the
 // handle. Without an [Auth] nothing is checked.
 func (d *Door) NewOpener(ctx context.Context, check func(context.Context) error) (*Opener, error) {
-	o := &Opener{door: d, check: check}
-	op, ok := ctx.Value(operationKey{}).(*operation)
-	if ok {
-		o.caller = op.caller
-	}
-	if !ok || d.auth.Auth == nil {
+	o, op := d.uncheckedOpener(ctx)
+	if o.check = check; op == nil || d.auth.Auth == nil {
 		return o, nil
 	}
 	if op.resumes != nil { // the first request checks, so that a lock is kept whatever has become of the login
@@ -53,6 +54,43 @@ func (d *Door) NewOpener(ctx context.Context, check func(context.Context) error)
 	o.uid = who.UID
 	o.last.Store(&verdict{generation: op.generation, who: who})
 	return o, nil
+}
+
+// uncheckedOpener also returns the operation of ctx, or nil.
+func (d *Door) uncheckedOpener(ctx context.Context) (*Opener, *operation) {
+	o := &Opener{door: d}
+	op, ok := ctx.Value(operationKey{}).(*operation)
+	if !ok {
+		return o, nil
+	}
+	o.caller, op.opens = op.caller, o
+	o.who, _ = dc.PrincipalOf(ctx)
+	if saved := op.resumes; saved != nil {
+		o.who = saved.Who
+		o.groups.Store(&saved.Groups)
+		o.umask.Store(saved.Umask)
+	}
+	return o, op
+}
+
+// KeepGroups notes the supplementary groups that an open has found for its caller. The principal of the open that
+// resumes the handle has them. [WithGroups] and [Creating] call it themselves.
+func KeepGroups(ctx context.Context, groups []uint32) {
+	if op, ok := ctx.Value(operationKey{}).(*operation); ok && op.opens != nil {
+		op.opens.groups.CompareAndSwap(nil, new(append([]uint32{}, groups...)))
+	}
+}
+
+// keepUmask is [KeepGroups] for the umask. It returns the one that was noted, if the open resumes a handle.
+func keepUmask(ctx context.Context, umask uint32) uint32 {
+	switch op, ok := ctx.Value(operationKey{}).(*operation); {
+	case !ok:
+	case op.resumes != nil && op.resumes.Umask != nil:
+		return *op.resumes.Umask
+	case op.opens != nil:
+		op.opens.umask.CompareAndSwap(nil, &umask)
+	}
+	return umask
 }
 
 // Context is [Door.Context] for a request on the handle; stop must be called even if the opener is refused. The
@@ -176,14 +214,20 @@ func refusalOf(ctx context.Context) error {
 // A SavedOpener is an [Opener] for the next daemon.
 type SavedOpener struct {
 	Caller, Who dc.Principal // before and after logins were looked at
+	Groups      []uint32     // see [KeepGroups]; nil if the open did not ask
+	Umask       *uint32      `json:",omitempty"`
 }
 
 // Save describes the opener for [Door.ResumeContext].
 func (o *Opener) Save() SavedOpener {
-	saved := SavedOpener{Caller: o.caller, Who: o.caller}
+	saved := SavedOpener{Caller: o.caller, Who: o.who, Umask: o.umask.Load()}
+	if groups := o.groups.Load(); groups != nil {
+		saved.Groups = *groups
+	}
 	if last := o.last.Load(); last != nil && last.err == nil {
 		saved.Who = last.who
 	} else if last != nil {
+		saved.Who = o.caller
 		saved.Who.UID = o.uid
 	}
 	saved.Caller.Command = strings.ToValidUTF8(saved.Caller.Command, "?")
@@ -195,7 +239,11 @@ func (o *Opener) Save() SavedOpener {
 // was known last. [Door.NewOpener] accepts it without a check, which the first request on the handle then makes.
 func (d *Door) ResumeContext(saved SavedOpener, timeout time.Duration) (context.Context, context.CancelFunc) {
 	h := &fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: saved.Caller.UID}, Pid: saved.Caller.PID}}
-	op := d.begin(nil, h, timeout, saved.Who)
+	who := saved.Who
+	if who.Groups == nil {
+		who.Groups = saved.Groups
+	}
+	op := d.begin(nil, h, timeout, who)
 	op.generation, op.caller, op.resumes = d.generation(), saved.Caller, &saved
 	return op, op.end
 }

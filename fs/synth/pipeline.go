@@ -56,7 +56,7 @@ func (f *pipelineFile[R]) Open(ctx context.Context, flags uint32) (Handle, error
 	h.opener = Creating(ctx)
 	h.input.Max, h.threads.opener = f.s.Max, threadOf(ctx)
 	h.noReader = flags&unix.O_ACCMODE == unix.O_WRONLY
-	return h, nil
+	return h, h.resume(ctx)
 }
 
 type pipeline[R any] struct {
@@ -88,6 +88,8 @@ type pipeline[R any] struct {
 	noReader    bool // answers are dropped
 	released    bool
 	interrupted bool // a signal has ended the last write
+	suspending  bool // full answers stop the runner after its batch, and not in it
+	crashed     bool // nothing was written since a crash, which may have lost the end of an answer
 }
 
 func (h *pipeline[R]) Stream() bool { return true }
@@ -122,6 +124,7 @@ func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (_ int,
 	defer h.mu.Unlock()
 	defer func() { h.threads.returned(err) }()
 	h.caller, h.fence, h.threads.writer = context.WithoutCancel(ctx), dc.FenceOf(ctx), threadOf(ctx)
+	h.crashed = false
 	if h.threads.yielded > 0 { // another thread is in the middle of a read
 		h.pipelined = true
 	}
@@ -185,7 +188,9 @@ func (h *pipeline[R]) Read(ctx context.Context, dst []byte, off int64) (_ int, e
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	defer func() { h.threads.returned(err) }()
-	h.threads.reader = threadOf(ctx)
+	if h.threads.reader = threadOf(ctx); h.crashed {
+		return 0, errCrashed("read", PathOf(ctx, h.f.key))
+	}
 	if h.seekable() && !h.answers.seek(off) {
 		return 0, dc.Errorf(dc.Invalid, "read", PathOf(ctx, h.f.key),
 			"answers must be read in order: offset %d is outside the part that can be read now", off)

@@ -40,7 +40,9 @@ func (h *pipeline[R]) startSoonLocked() {
 		h.timer = time.AfterFunc(batchDelay, func() {
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			h.startLocked()
+			if !h.suspending {
+				h.startLocked()
+			}
 		})
 	}
 }
@@ -64,7 +66,7 @@ func (h *pipeline[R]) run(batch []queuedRequest) {
 	if h.running = false; len(h.queue) == 0 {
 		h.queue = nil
 		h.settleLocked()
-	} else if h.pipelined {
+	} else if h.pipelined && !h.suspending {
 		h.startSoonLocked()
 	}
 }
@@ -97,7 +99,7 @@ func (h *pipeline[R]) runBatchLocked(ctx context.Context, batch []queuedRequest)
 	h.mu.Lock()
 	var answers []Answer
 	for _, err := range invalid {
-		for h.answers.full() {
+		for h.answers.full() && !h.suspending {
 			h.notifyLocked()
 			h.waitLocked(nil, nil)
 		}

@@ -77,6 +77,9 @@ func (s *Server) known(id uint64) (t target, key string, ok bool) {
 
 // target returns the node with an id, for the request h.
 func (s *Server) target(h *fuse.InHeader, id uint64) (target, fuse.Status) {
+	if st := s.awaitHandlesOf(h, id); st != fuse.OK {
+		return target{}, st
+	}
 	t, _, ok := s.known(id)
 	if ok && t.Node != nil {
 		return t, fuse.OK
@@ -176,7 +179,8 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 		want = dc.MaySearch
 	}
 	if t.path == "auth/login" { // it is open to everybody, and must answer the request that changes who its opener is
-		return &Opener{door: s.door}, nil
+		o, _ := s.door.uncheckedOpener(ctx)
+		return o, nil
 	}
 	asked := want
 	if q, ok := t.Node.(Questioner); ok && q.Question() {

@@ -37,11 +37,12 @@ type Resumption struct {
 type inheritance struct {
 	firstHandle uint64 // lower numbers were given out by an earlier daemon
 	// Set by Resume.
-	records *handover.Section
-	control func(dir uint64) Dir
-	cancel  context.CancelFunc
-	resumed chan struct{}
-	ofNode  map[uint64][]uint64 // the numbers of the inherited handles
+	records  *handover.Section
+	control  func(dir uint64) Dir
+	cancel   context.CancelFunc
+	resumed  chan struct{}
+	ofNode   map[uint64][]uint64 // the numbers of the inherited handles
+	settlers []uint64            // the handles that may have a change on its way
 
 	// Under Server.mu.
 	resuming map[uint64]chan struct{} // closed when the handle has been resumed or lost
@@ -77,6 +78,9 @@ func (s *Server) Resume(r Resumption) {
 	s.ofNode = map[uint64][]uint64{}
 	for _, h := range saved.Handles {
 		s.resuming[h.Number], s.ofNode[h.Node] = make(chan struct{}), append(s.ofNode[h.Node], h.Number)
+		if h.Settling {
+			s.settlers = append(s.settlers, h.Number)
+		}
 	}
 	for _, d := range saved.Dirs {
 		s.resuming[d.Number] = make(chan struct{})
@@ -197,6 +201,9 @@ func Resumed[T any](ctx context.Context) (state T, ok bool, err error) {
 	return state, true, nil
 }
 
+// Reopened tells whether the open of ctx continues a handle of an earlier daemon, with a state or without.
+func Reopened(ctx context.Context) bool { return resumesOpener(ctx) }
+
 // ResumeWith calls open with a ctx in which [Resumed] finds state, if that is not empty, and fails unless open has
 // taken it. It is for a handle whose state includes that of a part of it. undo releases what open has made.
 func ResumeWith(ctx context.Context, state json.RawMessage, open func(context.Context) error, undo func()) error {
@@ -243,6 +250,9 @@ func (s *Server) resumeHandle(ctx context.Context, saved savedHandle) error {
 	}
 	s.records.Remove(o.number)
 	s.record(o)
+	if saved.Settling {
+		s.noteSettling(o)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.handles[o.number] = o
@@ -295,18 +305,23 @@ func (s *Server) findAgain(ctx context.Context, id uint64) (target, error) {
 	} else if n.Key() != key {
 		return t, errGone
 	}
-	s.found(id, n)
-	return target{n, t.place}, nil
+	return target{s.found(id, n), t.place}, nil
 }
 
 var errGone error = dc.Errorf(dc.Stale, "", "", "the file was removed or replaced")
 
-func (s *Server) found(id uint64, n Node) {
+// found returns n, or the node that another request has found first.
+func (s *Server) found(id uint64, n Node) Node {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e := s.nodes[id]; e != nil && e.node == nil {
+	e := s.nodes[id]
+	if e == nil {
+		return n
+	}
+	if e.node == nil {
 		e.node = n
 	}
+	return e.node
 }
 
 func (s *Server) walk(ctx context.Context, r *route) (Node, error) {

@@ -85,9 +85,10 @@ type open struct {
 	locker      LockingThread
 	locked      atomic.Bool // a lock has been asked for
 
-	mu       sync.Mutex
-	recorded bool                // see [Server.record]
-	owners   map[uint64]struct{} // fcntl owners to whom h, a Locker, has given its lock
+	mu            sync.Mutex
+	recorded      bool // see [Server.record]
+	recordedState []byte
+	owners        map[uint64]struct{} // fcntl owners to whom h, a Locker, has given its lock
 }
 
 // settling is a change that comes into effect at a release.
@@ -301,6 +302,7 @@ var jobViews = []string{"debug", "log", "metrics", "proc", "svc", "trace"}
 
 // settle waits for the changes that are on their way in the room of key.
 func (s *Server) settle(ctx context.Context, key string) {
+	s.awaitResumedAll(ctx, s.settlers)
 	if s.unsettled.Load() == 0 {
 		return
 	}

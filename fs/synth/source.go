@@ -13,7 +13,8 @@ import (
 )
 
 // A Source is what a stream or the answer of a clone file is read from, chunk by chunk, as fast as the reader asks and no
-// faster. Calls of Next on one Source do not overlap; Close comes once, after the last.
+// faster. Calls of Next on one Source do not overlap; Close comes once, after the last. source_restart.go says how one
+// outlives a restart of the daemon.
 type Source interface {
 	// Next blocks until there is a chunk, which stays valid until the following call; io.EOF is the end. When ctx ends (the
 	// reader was interrupted) it returns ctx's error and loses nothing: the next call gives what this one would have.
@@ -33,9 +34,23 @@ const (
 )
 
 // Bytes is a Source of one chunk.
-func Bytes(b []byte) Source {
-	return Once(func(context.Context) ([]byte, error) { return b, nil })
+func Bytes(b []byte) Source { return &rest{b, io.EOF} }
+
+// A rest is a Source that is all in memory: some bytes, and then an end, which it repeats.
+type rest struct {
+	bytes []byte
+	end   error
 }
+
+func (r *rest) Next(context.Context) ([]byte, error) {
+	b := r.bytes
+	if r.bytes = nil; len(b) > 0 {
+		return b, nil
+	}
+	return nil, r.end
+}
+
+func (r *rest) Close() {}
 
 // Once is a Source of the one chunk that fn gives, however long it takes; an interrupted fn is called again by the next read.
 func Once(fn func(ctx context.Context) ([]byte, error)) Source { return &once{fn: fn} }
@@ -71,8 +86,17 @@ func (p pages) Close()                                   {}
 // returns ends the stream: nil as end of file, an error as the reader's error after what was emitted before it. The ctx of fn keeps
 // the values of ctx (the principal), not its end. Several chunks may come out as one.
 func Pipe(ctx context.Context, fn func(ctx context.Context, emit func([]byte) error) error) Source {
+	return ResumablePipe(ctx, fn, nil)
+}
+
+// ResumablePipe is a [Pipe] that outlives a planned restart. Then the ctx of fn ends, but emit goes on to accept all
+// that it is given. position is asked when fn has returned an error for that, and must be just after what was emitted.
+func ResumablePipe(
+	ctx context.Context, fn func(ctx context.Context, emit func([]byte) error) error, position Position,
+) Source {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(span.WithBlocking(ctx, true)))
 	p := &pipe{cancel: cancel, done: make(chan struct{}), data: make(chan struct{}, 1), room: make(chan struct{}, 1)}
+	p.position = position
 	go func() {
 		defer close(p.done)
 		err := fn(ctx, func(b []byte) error { return p.emit(ctx, b) })
@@ -85,24 +109,30 @@ func Pipe(ctx context.Context, fn func(ctx context.Context, emit func([]byte) er
 }
 
 type pipe struct {
-	cancel context.CancelFunc
-	done   chan struct{} // closed when fn has returned
-	data   chan struct{} // holds a token when there may be something to read
-	room   chan struct{} // holds a token when there may be room to write
+	cancel   context.CancelFunc
+	done     chan struct{} // closed when fn has returned
+	data     chan struct{} // holds a token when there may be something to read
+	room     chan struct{} // holds a token when there may be room to write
+	position Position      // optional
 
-	mu    sync.Mutex
-	buf   []byte
-	ended bool
-	err   error
+	mu         sync.Mutex
+	suspending bool
+	buf        []byte
+	ended      bool
+	err        error
 }
 
 func (p *pipe) emit(ctx context.Context, b []byte) error {
 	for len(b) > 0 {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
 		p.mu.Lock()
-		n := min(len(b), pipeBytes-len(p.buf))
+		n := len(b)
+		if !p.suspending {
+			if err := ctx.Err(); err != nil {
+				p.mu.Unlock()
+				return err
+			}
+			n = min(n, pipeBytes-len(p.buf))
+		}
 		p.buf = append(p.buf, b[:n]...)
 		p.mu.Unlock()
 		b = b[n:]
@@ -159,14 +189,18 @@ func (p *pipe) Close() {
 
 // A cursor reads a Source through read(2)s of any size. Reads on one handle are served one at a time; waiting for the turn ends with ctx.
 type cursor struct {
-	turn chan struct{} // holds a token while nobody reads
-	src  Source        // guarded by turn
-	rest []byte        // guarded by turn: what the last chunk still holds
-	err  error         // guarded by turn: the end
+	turn  chan struct{} // holds a token while nobody reads
+	src   Source        // guarded by turn
+	rest  []byte        // guarded by turn: what the last chunk still holds
+	err   error         // guarded by turn: the end
+	begun bool          // guarded by turn: the source has given something, in this daemon or an earlier one
 }
 
 func newCursor(src Source) *cursor {
 	c := &cursor{turn: make(chan struct{}, 1), src: src}
+	if r, ok := src.(*rest); ok { // so that the end is known as soon as the bytes have been read
+		c.rest, c.err = r.bytes, r.end
+	}
 	c.turn <- struct{}{}
 	return c
 }
@@ -192,7 +226,7 @@ func (c *cursor) read(ctx context.Context, dst []byte) (int, error) {
 		if err != nil && wait.Err() != nil {
 			return 0, waitError(ctx, wait)
 		}
-		c.rest, c.err = chunk, err
+		c.rest, c.err, c.begun = chunk, err, c.begun || len(chunk) > 0
 	}
 	n := copy(dst, c.rest)
 	c.rest = c.rest[n:]

@@ -1,12 +1,20 @@
 package synth
 
-import "context"
+import (
+	"context"
+	"encoding/json"
+
+	"missingos/srv/dc/handover"
+)
 
 // StreamSpec describes a [Stream] file.
 type StreamSpec struct {
 	Attr Attr // owner, times and permission bits (0: 0444)
 	// Open starts a stream for one open file; flags are open(2)'s.
 	Open func(ctx context.Context, flags uint32) (Source, error)
+	// Repeatable says that opening the file again is as good while nothing has been read, and that the stream ends soon
+	// once it has begun. It then outlives a restart without a [Position].
+	Repeatable bool
 }
 
 // Stream is a file that is read as it happens: a read blocks until there is something (O_NONBLOCK: EAGAIN), a signal interrupts
@@ -28,11 +36,29 @@ func (f *streamFile) Key() string                        { return f.key }
 func (f *streamFile) Attr(context.Context) (Attr, error) { return f.s.Attr, nil }
 
 func (f *streamFile) Open(ctx context.Context, flags uint32) (Handle, error) {
-	src, err := f.s.Open(ctx, flags)
+	open := func(ctx context.Context) (Source, error) { return f.s.Open(ctx, flags) }
+	saved, resumed, err := Resumed[savedCursor](ctx)
 	if err != nil {
 		return nil, err
 	}
-	return NewStreamHandle(src), nil
+	if resumed {
+		c, err := saved.resume(ctx, open)
+		return &streamFileHandle{streamHandle{c}, f.s.Repeatable}, err
+	}
+	src, err := open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &streamFileHandle{streamHandle{newCursor(src)}, f.s.Repeatable}, nil
+}
+
+type streamFileHandle struct {
+	streamHandle
+	repeatable bool
+}
+
+func (h *streamFileHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	return handover.Marshal(h.c.suspend(ctx, h.repeatable))
 }
 
 // A StreamHandle is an open [Stream]. A handle that is also written to can embed one.
@@ -42,7 +68,7 @@ type StreamHandle interface {
 	Streamer
 }
 
-// NewStreamHandle reads src, and closes it when it is released.
+// NewStreamHandle reads src, and closes it when it is released. It does not outlive the daemon.
 func NewStreamHandle(src Source) StreamHandle { return &streamHandle{newCursor(src)} }
 
 type streamHandle struct{ c *cursor }

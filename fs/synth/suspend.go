@@ -1,16 +1,22 @@
 package synth
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"maps"
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"missingos/fs/locktable"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
 )
+
+// suspendWorkers is how many handles of one connection are suspended at a time.
+const suspendWorkers = 256
 
 // How a handle outlives the daemon (docs/design/restart.md), each optional. One without either fails with ESTALE.
 type (
@@ -27,6 +33,11 @@ type (
 	// each call on the handle, and must not block. A handle that has been locked or fenced is never reopened.
 	Reopenable interface {
 		Reopenable() bool
+	}
+	// A Recoverable is a [Reopenable] that needs a small state, which its file's Open finds with [Resumed]. The state
+	// should seldom change, since each change is recorded.
+	Recoverable interface {
+		CrashState() (state json.RawMessage, ok bool)
 	}
 	// A Reopener is a Dir that resumes the handles of files which Lookup does not find, such as removed ones. If
 	// the file's directory is gone too, the nearest one that is left is asked, and name is the path from there.
@@ -66,6 +77,7 @@ type savedHandle struct {
 	Lost     string `json:",omitempty"`
 	Harmless bool   `json:",omitempty"`
 
+	Settling    bool      `json:",omitempty"` // see [Settler]
 	Fence       *dc.Fence `json:",omitempty"`
 	Locked      bool      `json:",omitempty"`
 	LockedAt    uint64    `json:",omitempty"`
@@ -111,10 +123,11 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 	for id, e := range s.nodes {
 		saved.Nodes = append(saved.Nodes, e.save(id))
 	}
+	settling := s.settling
 	s.mu.Unlock()
+	saved.Handles = append(saved.Handles, s.suspendHandles(ctx, handles, settling)...)
 	locked := map[string]bool{}
 	for _, o := range handles {
-		saved.Handles = append(saved.Handles, s.suspendHandle(ctx, o))
 		if locks := append(s.locks.Held(o.key, true), s.locks.Held(o.key, false)...); len(locks) > 0 && !locked[o.key] {
 			locked[o.key] = true
 			saved.Locks = append(saved.Locks, savedLocks{[]byte(o.key), locks})
@@ -126,6 +139,27 @@ func (s *Server) Suspend(ctx context.Context) (saved Saved) {
 			d.release()
 		}
 	}
+	return saved
+}
+
+// suspendHandles suspends many at a time, since some call the cluster.
+func (s *Server) suspendHandles(ctx context.Context, handles map[uint64]*open, flushed []settling) []savedHandle {
+	settles := map[*open]bool{}
+	for _, w := range flushed {
+		settles[w.open] = true
+	}
+	all := slices.Collect(maps.Values(handles))
+	saved := make([]savedHandle, len(all))
+	var workers errgroup.Group
+	workers.SetLimit(suspendWorkers)
+	for i, o := range all {
+		workers.Go(func() error {
+			saved[i] = s.suspendHandle(ctx, o)
+			saved[i].Settling = settles[o]
+			return nil
+		})
+	}
+	_ = workers.Wait() // none fails
 	return saved
 }
 
@@ -143,7 +177,7 @@ func (s *Server) suspendHandle(ctx context.Context, o *open) savedHandle {
 			return saved
 		}
 		saved.State, saved.Lost = nil, asText(err)
-	} else if h, ok := o.h.(Reopenable); !ok || !h.Reopenable() {
+	} else if saved.State, ok = o.crashState(); !ok {
 		saved.Lost = "this kind of file cannot be kept open"
 	}
 	o.h.Release()
@@ -208,26 +242,71 @@ func (s *Server) recordDir(id uint64, e *entry) {
 // record notes whether a handle could be reopened after a crash. It must come before the answer to a call that has
 // changed that.
 func (s *Server) record(o *open) {
-	h, ok := o.h.(Reopenable)
-	if !ok || s.records == nil {
+	if s.records == nil {
 		return
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	reopenable := h.Reopenable() && !o.locked.Load() && o.fence.Load() == nil
-	if reopenable == o.recorded {
+	state, reopenable := o.crashState()
+	if reopenable = reopenable && !o.locked.Load() && o.fence.Load() == nil; !reopenable {
+		if o.recorded {
+			o.recorded = false
+			s.records.Remove(o.number)
+		}
 		return
 	}
-	o.recorded = reopenable
+	if o.recorded && bytes.Equal(state, o.recordedState) {
+		return
+	}
+	o.recorded, o.recordedState = true, state
 	r := crashRecord{Handle: new(o.describe())}
+	r.Handle.State = state
 	s.mu.Lock()
 	if e := s.nodes[o.node]; e != nil {
 		r.Node = e.save(o.node)
 	}
 	s.mu.Unlock()
-	if text, err := handover.Marshal(r); reopenable && r.Node.ID != 0 && err == nil {
+	if text, err := handover.Marshal(r); r.Node.ID != 0 && err == nil {
 		s.records.Put(o.number, text)
 	} else {
 		s.records.Remove(o.number)
 	}
+}
+
+func (o *open) crashState() (state json.RawMessage, ok bool) {
+	switch h := o.h.(type) {
+	case Recoverable:
+		return h.CrashState()
+	case Reopenable:
+		return nil, h.Reopenable()
+	}
+	return nil, false
+}
+
+// Stopping tells whether the connection of ctx is being closed or suspended, so that no further request may arrive.
+func Stopping(ctx context.Context) bool {
+	v, ok := ctx.Value(visitKey{}).(visit)
+	return ok && v.door.ending.Load()
+}
+
+// A SavedError is an error in the state of a [Suspender].
+type SavedError struct {
+	Kind dc.Kind
+	Text string
+}
+
+// SaveError returns nil for nil.
+func SaveError(err error) *SavedError {
+	if err == nil {
+		return nil
+	}
+	return &SavedError{dc.KindOf(err), asText(err)}
+}
+
+// Restore returns nil for nil.
+func (e *SavedError) Restore() error {
+	if e == nil {
+		return nil
+	}
+	return dc.Errorf(e.Kind, "", "", "%s", e.Text)
 }

@@ -2,11 +2,13 @@ package synth
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
 
 // ValueSpec describes a [Value] file.
@@ -68,22 +70,29 @@ func (f *valueFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 		return nil, dc.Errorf(dc.Unsupported, "open", PathOf(ctx, f.key),
 			"a value cannot be appended to: write it whole, with > instead of >>")
 	}
-	return &valueHandle{f: f}, nil
+	h := &valueHandle{f: f}
+	saved, _, err := Resumed[savedValue](ctx)
+	h.restore(saved)
+	return h, err
 }
 
 type valueHandle struct {
 	f *valueFile
 
-	mu     sync.Mutex
-	seen   []byte // what the reads of this handle see, from the last read at 0
-	loaded bool
-	image  []byte // what the writes of this handle have committed so far
+	mu      sync.Mutex
+	seen    []byte // what the reads of this handle see, from the last read at 0
+	loaded  bool
+	image   []byte // what the writes of this handle have committed so far
+	crashed bool   // seen and image were lost, so only a call at offset 0 can go on
 }
 
 func (h *valueHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 	h.mu.Lock()
-	seen, loaded := h.seen, h.loaded
+	seen, loaded, crashed := h.seen, h.loaded, h.crashed
 	h.mu.Unlock()
+	if off != 0 && crashed {
+		return 0, errCrashed("read", PathOf(ctx, h.f.key))
+	}
 	if off == 0 || !loaded {
 		data, err := h.f.s.Read(ctx)
 		if err != nil {
@@ -91,7 +100,7 @@ func (h *valueHandle) Read(ctx context.Context, dst []byte, off int64) (int, err
 		}
 		seen = data
 		h.mu.Lock()
-		h.seen, h.loaded = data, true
+		h.seen, h.loaded, h.crashed = data, true, false
 		h.mu.Unlock()
 	}
 	return readAt(dst, seen, off), nil
@@ -99,11 +108,13 @@ func (h *valueHandle) Read(ctx context.Context, dst []byte, off int64) (int, err
 
 func (h *valueHandle) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	h.mu.Lock()
-	image := h.image
+	image, crashed := h.image, h.crashed
 	h.mu.Unlock()
 	switch {
 	case off == 0:
 		image = append([]byte(nil), data...)
+	case crashed:
+		return 0, errCrashed("write", PathOf(ctx, h.f.key))
 	case off == int64(len(image)):
 		image = append(image[:len(image):len(image)], data...)
 	default:
@@ -118,12 +129,52 @@ func (h *valueHandle) Write(ctx context.Context, data []byte, off int64) (int, e
 		return 0, err
 	}
 	h.mu.Lock()
-	h.image, h.loaded = image, false
+	h.image, h.loaded, h.crashed = image, false, false
 	h.mu.Unlock()
 	return len(data), nil
 }
 
 func (h *valueHandle) Release() {}
+
+type savedValue struct {
+	Seen, Image     []byte `json:",omitempty"`
+	Loaded, Crashed bool   `json:",omitempty"`
+}
+
+// crashedState is the state of a [Recoverable] that has to know only that there was a crash.
+var crashedState = json.RawMessage(`{"Crashed":true}`)
+
+func errCrashed(op, path string) error {
+	return dc.Errorf(dc.Stale, op, path, "the node's daemon crashed while the file was open; start again")
+}
+
+func (h *valueHandle) Suspend(context.Context) (json.RawMessage, error) {
+	return handover.Marshal(h.save())
+}
+func (h *valueHandle) CrashState() (json.RawMessage, bool) { return crashedState, true }
+
+func (h *valueHandle) save() savedValue { return savedValue{h.seen, h.image, h.loaded, h.crashed} }
+
+func (h *valueHandle) restore(saved savedValue) {
+	h.seen, h.image, h.loaded, h.crashed = saved.Seen, saved.Image, saved.Loaded, saved.Crashed
+}
+
+// A ValuePart reads a [Value] for a handle that takes the writes itself. It needs no Release.
+type ValuePart interface {
+	Reader
+	Suspender
+	Recoverable
+}
+
+// OpenPart opens a file that [Value] has made. state is what the part's Suspend has returned, or nil.
+func OpenPart(ctx context.Context, value File, state json.RawMessage) (part ValuePart, err error) {
+	err = ResumeWith(ctx, state, func(ctx context.Context) error {
+		h, err := value.Open(ctx, unix.O_RDONLY)
+		part, _ = h.(ValuePart)
+		return err
+	}, func() {})
+	return part, err
+}
 
 // readAt answers a pread(2) from a content in memory.
 func readAt(dst, content []byte, off int64) int {

@@ -146,3 +146,21 @@ func (s *Splitter) take() []byte {
 	*s = Splitter{Max: s.Max, notFirst: true}
 	return request
 }
+
+// A SavedSplitter is a [Splitter] that can be encoded.
+type SavedSplitter struct {
+	Line, Request     []byte `json:",omitempty"`
+	Depth             int    `json:",omitempty"`
+	Last              byte   `json:",omitempty"`
+	Invalid, NotFirst bool   `json:",omitempty"`
+}
+
+// Save describes s for [Splitter.Restore].
+func (s *Splitter) Save() SavedSplitter {
+	return SavedSplitter{s.line, s.request, s.depth, s.last, s.invalid, s.notFirst}
+}
+
+// Restore continues the splitter that was saved. Max stays.
+func (s *Splitter) Restore(saved SavedSplitter) {
+	*s = Splitter{s.Max, saved.Line, saved.Request, saved.Depth, saved.Last, saved.Invalid, saved.NotFirst}
+}

@@ -1,0 +1,74 @@
+package synth
+
+import (
+	"context"
+	"encoding/json"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
+)
+
+// A savedClone has the fields of a cloneHandle.
+type savedClone struct {
+	Request, Question                []byte        `json:",omitempty"`
+	Fence                            dc.Fence      `json:",omitzero"`
+	Resumed, Dirty, Refused, Settles bool          `json:",omitempty"`
+	Interrupted, Writing, Crashed    bool          `json:",omitempty"`
+	Answer                           *savedCursor  `json:",omitempty"`
+	Writers                          *SavedWriters `json:",omitempty"`
+}
+
+// Suspend commits nothing.
+func (h *cloneHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	s := h.f.s
+	saved := savedClone{
+		Request: h.request, Question: h.question, Fence: h.fence, Resumed: h.resumed, Dirty: h.dirty,
+		Refused: h.refused, Settles: h.settled != nil, Interrupted: h.interrupted, Writing: h.writing.Load(),
+		Crashed: h.crashed,
+	}
+	if h.answer != nil {
+		answer := h.answer.suspend(ctx, s.Repeatable)
+		if answer.Open && !s.Question {
+			answer = savedCursor{Rest: answer.Rest, Failed: SaveError(errNotResumable)}
+		}
+		saved.Answer = &answer
+	}
+	if s.Writers != nil {
+		saved.Writers = new(s.Writers.Save())
+	}
+	return handover.Marshal(saved)
+}
+
+// CrashState lets the next request be written, if the handle is between two.
+func (h *cloneHandle) CrashState() (json.RawMessage, bool) {
+	if !h.mu.TryLock() { // the call that holds it asks again
+		return nil, false
+	}
+	defer h.mu.Unlock()
+	return crashedState, len(h.turn) > 0 && !h.dirty && !h.resumed && (h.answer == nil || h.answer.exhausted())
+}
+
+// resume continues the handle of an earlier daemon, if ctx has one.
+func (h *cloneHandle) resume(ctx context.Context) error {
+	saved, ok, err := Resumed[savedClone](ctx)
+	if !ok {
+		return err
+	}
+	h.request, h.question, h.fence = saved.Request, saved.Question, saved.Fence
+	h.resumed, h.dirty, h.refused = saved.Resumed, saved.Dirty, saved.Refused
+	h.interrupted, h.crashed = saved.Interrupted, saved.Crashed
+	h.writing.Store(saved.Writing)
+	if saved.Settles {
+		h.settled = make(chan struct{})
+	}
+	if w := h.f.s.Writers; w != nil && saved.Writers != nil {
+		restored := saved.Writers.Restore()
+		w.opener, w.thread, w.processes, w.killed = restored.opener, restored.thread, restored.processes, restored.killed
+	}
+	if saved.Answer != nil {
+		h.answer, err = saved.Answer.resume(ctx, func(ctx context.Context) (Source, error) {
+			return h.f.s.Commit(ctx, h.question)
+		})
+	}
+	return err
+}
