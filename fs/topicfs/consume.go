@@ -90,7 +90,7 @@ func (h consumeHandle) keep(ctx context.Context) error {
 	h.mu.Lock()
 	id, held, unread := h.current, h.unsettled, h.unread
 	if held {
-		h.takenAt = time.Now()
+		h.takenAt, h.extended = time.Now(), 0
 		restart(&h.expiry, h.keepFor(), h.giveBackOld)
 	}
 	h.mu.Unlock()
@@ -137,7 +137,7 @@ func (h consumeHandle) settle(ctx context.Context, command string) error {
 	h.mu.Lock()
 	id, held := h.current, h.unsettled
 	if held {
-		h.unread, h.unsettled = false, outcome == client.TopicExtend
+		h.unread, h.unsettled, h.extended = false, outcome == client.TopicExtend, duration
 	}
 	h.mu.Unlock()
 	switch {

@@ -12,6 +12,8 @@
 // uncounted, at the close or before its lease runs out (leases.go). One that was stays leased, because the reader may
 // be working on it. While there is no leader to ask, `next` and `take` wait.
 //
+// Restarts. restart_log.go and restart_reader.go keep open files over a restart of the daemon.
+//
 // Permissions. The files of a topic or group have its owner and mode, so the kernel checks them. perm.go checks the
 // modes that are not on the path to a file.
 //

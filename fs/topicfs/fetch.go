@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"strconv"
 
 	"missingos/fs/synth"
@@ -17,7 +18,7 @@ func (t topic) tail() synth.File {
 	return synth.Stream(t.Key()+"/tail", synth.StreamSpec{
 		Attr: t.fileAttr(0o444),
 		Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
-			return t.begin(ctx, fetchRequest{from: position{offset: latest}, limit: math.MaxUint64, follow: true, raw: true})
+			return t.answer(ctx, fetchRequest{from: position{offset: latest}, limit: math.MaxUint64, follow: true, raw: true})
 		},
 	})
 }
@@ -33,7 +34,7 @@ func (t topic) fetch(k string) synth.File {
 			if err != nil {
 				return nil, err
 			}
-			return t.begin(ctx, r)
+			return t.answer(ctx, r)
 		},
 	})
 }
@@ -41,64 +42,95 @@ func (t topic) fetch(k string) synth.File {
 // errEnough ends the reading of a request that has what it asked for.
 var errEnough = errors.New("enough")
 
+// A fetchPosition is how far a request has been answered.
+type fetchPosition struct {
+	Cursors []client.TopicCursor // of one partition, or of all in order
+	Ends    []uint64             // by partition, when the request began
+	Left    uint64               // of its limit
+}
+
+// pass moves past a message, which may be of a partition that was added since the request began.
+func (at *fetchPosition) pass(m *message.Message) {
+	first := at.Cursors[0].Partition
+	for next := first + uint32(len(at.Cursors)); next <= m.Partition; next++ {
+		at.Cursors = append(at.Cursors, client.TopicCursor{Partition: next})
+	}
+	at.Cursors[m.Partition-first] = client.TopicCursor{Partition: m.Partition, Offset: m.Offset + 1, Exact: true}
+	at.Left--
+}
+
 // begin fixes where a request starts and, unless it follows, where it ends.
-func (t topic) begin(ctx context.Context, r fetchRequest) (synth.Source, error) {
+func (t topic) begin(ctx context.Context, r fetchRequest) (at fetchPosition, err error) {
 	st, err := t.store.Stat(ctx, t.d)
 	if err != nil {
-		return nil, err
+		return at, err
 	}
 	if err := checkPartition(r.only, len(st.Partitions)); err != nil {
-		return nil, dc.Wrap(err, "topic.fetch", t.d.Name)
+		return at, dc.Wrap(err, "topic.fetch", t.d.Name)
 	}
-	var cursors []client.TopicCursor
+	at.Left = r.limit
 	for n, p := range st.Partitions {
+		at.Ends = append(at.Ends, p.Next)
 		if r.only != nil && int(*r.only) != n {
 			continue
 		}
 		c, err := t.resolve(ctx, r.from, uint32(n), p.Next)
 		if err != nil {
-			return nil, err
+			return at, err
 		}
 		if c.Offset == latest {
 			c.Offset, c.Exact = p.Next, true
 		}
-		cursors = append(cursors, c)
+		at.Cursors = append(at.Cursors, c)
 	}
-	return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) (err error) {
-		if sink := r.sink(len(st.Partitions) > 1, emit); r.follow {
+	return at, nil
+}
+
+// answer is the messages that a request asks for.
+func (t topic) answer(ctx context.Context, r fetchRequest) (synth.Source, error) {
+	at, resumed, err := synth.Resumed[fetchPosition](ctx)
+	if err == nil && !resumed {
+		at, err = t.begin(ctx, r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return synth.ResumablePipe(ctx, func(ctx context.Context, emit func([]byte) error) (err error) {
+		if sink, cursors := r.sink(&at, emit), slices.Clone(at.Cursors); r.follow {
 			err = t.store.Follow(ctx, t.d, cursors, r.only == nil, sink)
 		} else {
-			err = t.fetchAll(ctx, cursors, st, sink)
+			err = t.fetchAll(ctx, cursors, at.Ends, sink)
 		}
 		if errors.Is(err, errEnough) {
 			return nil
 		}
 		return err
-	}), nil
+	}, synth.At(&at)), nil
 }
 
-// fetchAll reads partition after partition, each at least up to where it ended in st.
-func (t topic) fetchAll(ctx context.Context, cursors []client.TopicCursor, st client.TopicStat, sink client.TopicSink) (err error) {
+// fetchAll reads partition after partition, each at least up to its end.
+func (t topic) fetchAll(ctx context.Context, cursors []client.TopicCursor, ends []uint64, sink client.TopicSink) (err error) {
 	for _, c := range cursors {
-		for more := true; more && err == nil && c.Offset < st.Partitions[c.Partition].Next; {
+		for more := true; more && err == nil && c.Offset < ends[c.Partition]; {
 			more, err = t.store.Fetch(ctx, t.d, &c, sink)
 		}
 	}
 	return err
 }
 
-func (r fetchRequest) sink(partitioned bool, emit func([]byte) error) client.TopicSink {
+func (r fetchRequest) sink(at *fetchPosition, emit func([]byte) error) client.TopicSink {
 	var buf []byte
 	return func(messages []message.Message, f message.Framing) error {
 		buf = buf[:0]
-		for i := 0; i < len(messages) && r.limit > 0; i, r.limit = i+1, r.limit-1 {
+		for i := 0; i < len(messages) && at.Left > 0; i++ {
+			at.pass(&messages[i])
 			if r.raw {
 				buf = f.Append(buf, &messages[i])
 			} else {
-				buf = appendStored(append(buf, '{'), &messages[i], partitioned)
+				buf = appendStored(append(buf, '{'), &messages[i], len(at.Ends) > 1)
 			}
 		}
-		if err := emit(buf); err != nil || r.limit > 0 {
+		if err := emit(buf); err != nil || at.Left > 0 {
 			return err
 		}
 		return errEnough

@@ -104,14 +104,18 @@ func (r *reader) reportRead() {
 // endLeases tells the leader all that it does not know yet, and waits for timers that are doing so.
 func (r *reader) endLeases() {
 	r.tellInTurn(client.TopicUnread, func() []client.TopicLease {
-		for _, timer := range []*time.Timer{r.expiry, r.report, r.stall} {
-			if timer != nil {
-				timer.Stop()
-			}
-		}
+		r.stopTimersLocked()
 		return r.takeUnreadLocked()
 	})
 	r.reportRead()
+}
+
+func (r *reader) stopTimersLocked() {
+	for _, timer := range []*time.Timer{r.expiry, r.report, r.stall} {
+		if timer != nil {
+			timer.Stop()
+		}
+	}
 }
 
 // tellInTurn is tell for the leases that chooseLocked returns.
@@ -131,6 +135,10 @@ func (r *reader) tell(outcome client.TopicOutcome, ids []client.TopicLease) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), dc.OpTimeout)
 	defer cancel()
+	r.tellWithin(ctx, outcome, ids)
+}
+
+func (r *reader) tellWithin(ctx context.Context, outcome client.TopicOutcome, ids []client.TopicLease) {
 	for some := range slices.Chunk(ids, dc.MaxTopicTake) {
 		if r.group.store.Settle(ctx, r.group.d, r.group.name, outcome, 0, some...) != nil {
 			return

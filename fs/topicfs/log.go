@@ -166,28 +166,38 @@ func (f *logFile) locate(off int64) (extent, error) {
 func (f *logFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	f.toRead.Store(flags&syscall.O_ACCMODE == syscall.O_RDONLY)
 	f.opened.Store(true)
+	saved, resumed, err := synth.Resumed[savedLog](ctx)
+	if err != nil {
+		return nil, err
+	}
 	f.mu.Lock()
 	set, known := client.TopicSettings{Framing: f.framing, HoldUnterminated: f.hold}, f.ends != nil
 	f.mu.Unlock()
-	if !known {
-		var err error
+	if resumed {
+		f.restore(saved)
+		set.Framing = saved.Writer.Framing
+	} else if !known {
 		if set, err = f.topicSettings(ctx); err != nil {
 			return nil, err
 		}
 	}
 	h, most := &logHandle{f: f, reading: make(turn, 1)}, dc.MaxTopicPublish
+	h.reads = flags&syscall.O_ACCMODE != syscall.O_WRONLY
 	if set.Framing == message.JSON {
 		most = dc.MaxTopicParts
 	}
 	h.frameWriter = newFrameWriter(ctx, f.key, set.Framing, most, h.publishFrames)
-	h.rule = logRule(set.Framing, set.HoldUnterminated)
+	if h.rule = logRule(set.Framing, set.HoldUnterminated); resumed {
+		h.restore(saved.Writer)
+	}
 	return h, nil
 }
 
 // A logHandle is an open log.
 type logHandle struct {
 	*frameWriter
-	f *logFile
+	f     *logFile
+	reads bool // it is open for that
 
 	reading turn
 	ahead   []byte // what was last fetched
@@ -292,6 +302,10 @@ func (h *logHandle) await(ctx context.Context, wanted bool) []byte {
 
 func (h *logHandle) Release() {
 	h.frameWriter.Release()
+	h.stopPrefetch()
+}
+
+func (h *logHandle) stopPrefetch() {
 	ctx := context.Background()
 	_ = h.reading.take(ctx) // fails only when ctx ends
 	defer h.reading.give()

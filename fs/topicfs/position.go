@@ -3,17 +3,17 @@ package topicfs
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"math"
 	"strconv"
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/message"
 	"missingos/srv/dc/strict"
 )
@@ -75,14 +75,38 @@ type offsetFile struct {
 }
 
 func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	value, err := f.File.Open(ctx, unix.O_RDONLY)
+	saved, resumed, err := synth.Resumed[savedOffset](ctx)
 	if err != nil {
 		return nil, err
 	}
-	return struct {
-		synth.Reader
-		*frameWriter
-	}{value.(synth.Reader), newFrameWriter(ctx, f.Key(), message.Line, dc.MaxTopicPartitions, f.group.seek)}, nil
+	value, err := synth.OpenPart(ctx, f.File, saved.Value)
+	if err != nil {
+		return nil, err
+	}
+	h := offsetHandle{value, newFrameWriter(ctx, f.Key(), message.Line, dc.MaxTopicPartitions, f.group.seek)}
+	if resumed {
+		h.restore(saved.Writer)
+	}
+	return h, nil
+}
+
+// An offsetHandle has no CrashState, since both of its parts have one.
+type offsetHandle struct {
+	synth.ValuePart
+	*frameWriter
+}
+
+type savedOffset struct {
+	Value  json.RawMessage
+	Writer savedWriter
+}
+
+func (h offsetHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	value, err := h.ValuePart.Suspend(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return handover.Marshal(savedOffset{value, h.suspend()})
 }
 
 // offset is a number, or with several partitions a line `PARTITION OFFSET` for each.

@@ -56,7 +56,7 @@ type reader struct {
 	form     form
 	topic    client.TopicSettings
 	settings client.GroupSettings
-	timers   *suspend.Timers // of the task that has opened it; nil for others
+	holder   uint32 // marks the leases of a task; 0 for others
 
 	ctx    context.Context // of the open file
 	cancel context.CancelFunc
@@ -70,6 +70,7 @@ type reader struct {
 	reporting turn // held while the leader is told what was and was not read
 
 	mu        sync.Mutex
+	timers    *suspend.Timers        // of the task that has opened it; nil for others
 	queue     []client.TopicDelivery // leased, and not begun
 	takenAt   time.Time
 	first     client.TopicLease // of those taken then, while the leader counts it as delivered
@@ -77,6 +78,7 @@ type reader struct {
 	buf, rest []byte            // its text, and what is not read of that
 	unread    bool              // it goes back unless the reader finishes it
 	unsettled bool              // it was read to its end, and its reader may still settle it
+	extended  time.Duration     // what its reader has last extended its lease by; 0: the visibility timeout
 	read      []client.TopicLease
 	expiry    *time.Timer // runs giveBackOld
 	report    *time.Timer // runs reportRead
@@ -89,26 +91,41 @@ var (
 )
 
 func (c group) openReader(ctx context.Context, f form) (r *reader, err error) {
+	if saved, resumed, err := synth.Resumed[savedReader](ctx); err != nil {
+		return nil, err
+	} else if resumed {
+		return c.resumeReader(ctx, f, saved)
+	}
 	if c, err = c.findGroup(ctx, c.name); err != nil {
 		return nil, err
 	}
 	if err := c.mayTake(ctx); err != nil {
 		return nil, err
 	}
-	r = &reader{
-		settings: c.settings,
-		group:    c, form: f, consumer: c.store.Consumer(c.d, c.name), calling: make(turn, 1), reporting: make(turn, 1),
-	}
-	if r.topic, err = c.topicSettings(ctx); err != nil {
+	topic, err := c.topicSettings(ctx)
+	if err != nil {
 		return nil, err
+	}
+	r = c.newReader(ctx, f, topic)
+	if timers := synth.TaskTimers(ctx); timers != nil {
+		r.holder = timers.Holder
+		r.consumer.SetHolder(r.holder)
+		r.joinTask(timers)
+	}
+	return r, nil
+}
+
+func (c group) newReader(ctx context.Context, f form, topic client.TopicSettings) *reader {
+	r := &reader{
+		settings: c.settings, topic: topic,
+		group: c, form: f, consumer: c.store.Consumer(c.d, c.name), calling: make(turn, 1), reporting: make(turn, 1),
 	}
 	if r.consumer.Prefetch = !f.single(); f.single() {
 		r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
 		r.consumer.LateAcks = r.noteAcks
 	}
-	r.joinTask(ctx)
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	return r, nil
+	return r
 }
 
 func (r *reader) Stream() bool { return true }
@@ -169,7 +186,7 @@ func (r *reader) copyOut(dst []byte) (n int) {
 		if n > 0 && (len(r.buf) > len(dst)-n || r.atRisk(d)) {
 			break
 		}
-		r.queue, r.current, r.rest, r.unread = r.queue[1:], d.ID, r.buf, true
+		r.queue, r.current, r.rest, r.unread, r.extended = r.queue[1:], d.ID, r.buf, true, 0
 		n += r.copyCurrentLocked(dst[n:])
 	}
 	return n
@@ -237,14 +254,19 @@ func (r *reader) Release() { synth.Report(r.ctx, r.end()) }
 // leased until its visibility timeout, because its reader may be working on it. Reads find the end of the file from now
 // on. It may be repeated.
 func (r *reader) end() error {
+	r.stopTaking()
+	defer r.calling.give()
+	r.endLeases()
+	_, err := r.consumer.Take(context.WithoutCancel(r.ctx), 0)
+	return err
+}
+
+// stopTaking returns with the turn of calling.
+func (r *reader) stopTaking() {
 	r.cancel()
 	_ = r.calling.take(context.Background()) // fails only when ctx ends
-	defer r.calling.give()
 	if r.pending != nil {
 		<-r.pending
 		r.pending = nil
 	}
-	r.endLeases()
-	_, err := r.consumer.Take(context.WithoutCancel(r.ctx), 0)
-	return err
 }

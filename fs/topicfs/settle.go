@@ -30,7 +30,12 @@ func (f settleFile) Parallel() bool { return true }
 func (f settleFile) Attr(context.Context) (synth.Attr, error) { return f.fileAttr(0o222), nil }
 
 func (f settleFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	return newFrameWriter(ctx, f.Key(), message.JSON, dc.MaxTopicTake, f.settle), nil // lines, as long as `take` has any
+	w := newFrameWriter(ctx, f.Key(), message.JSON, dc.MaxTopicTake, f.settle) // lines, as long as `take` has any
+	saved, resumed, err := synth.Resumed[savedWriter](ctx)
+	if resumed {
+		w.restore(saved)
+	}
+	return w, err
 }
 
 // settle takes lines of `ID` or `ID DURATION`. A line may be one that was read from `take`: what follows a tab means nothing.

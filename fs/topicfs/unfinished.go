@@ -58,6 +58,9 @@ func (w *frameWriter) paused() {
 		if w.due.IsZero() || time.Now().Before(w.due) { // a write or the close came first
 			return nil
 		}
+		if synth.Stopping(ctx) { // the writer has not paused, but waits for the next daemon
+			return nil
+		}
 		w.failed = w.commitTail(ctx)
 		return w.failed
 	})
