@@ -2,12 +2,14 @@ package svcfs
 
 import (
 	"context"
+	"encoding/json"
 	"strconv"
 	"strings"
 	"sync"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/strict"
 	"missingos/srv/dc/work"
 )
@@ -32,15 +34,55 @@ func (registerFile) Key() string { return registerKey }
 
 func (registerFile) Attr(context.Context) (synth.Attr, error) { return synth.Attr{Mode: 0o666}, nil }
 
-func (f registerFile) Open(context.Context, uint32) (synth.Handle, error) {
-	return &registerHandle{registry: f.registry}, nil
+func (f registerFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
+	h := &registerHandle{registry: f.registry}
+	saved, _, err := synth.Resumed[[]savedRegistration](ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range saved {
+		var end func()
+		if registry, ok := f.registry.(claimer); ok {
+			end = registry.Claim(r.UID, r.Name, r.Port)
+		}
+		if end == nil {
+			h.Release()
+			return nil, dc.Errorf(dc.Stale, "", "", "the registration of %s has ended", r.Name)
+		}
+		h.ends, h.lines = append(h.ends, end), append(h.lines, r)
+	}
+	return h, nil
+}
+
+// A claimer is a Registry whose registrations outlive a planned restart.
+type claimer interface {
+	Claim(uid uint32, name string, port uint32) (end func())
+}
+
+type savedRegistration struct {
+	UID  uint32
+	Name string
+	Port uint32
 }
 
 type registerHandle struct {
 	registry Registry
 
-	mu   sync.Mutex
-	ends []func()
+	mu    sync.Mutex
+	ends  []func()
+	lines []savedRegistration
+}
+
+// Suspend implements synth.Suspender.
+func (h *registerHandle) Suspend(context.Context) (json.RawMessage, error) {
+	return handover.Marshal(h.lines)
+}
+
+// Reopenable implements synth.Reopenable. A crash ends the registrations, and their descriptor must say so.
+func (h *registerHandle) Reopenable() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.lines) == 0
 }
 
 func (h *registerHandle) Read(_ context.Context, dst []byte, off int64) (int, error) {
@@ -50,14 +92,16 @@ func (h *registerHandle) Read(_ context.Context, dst []byte, off int64) (int, er
 // Write registers all of its lines, or none.
 func (h *registerHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	lines, err := parseRegistrations(data)
+	by, _ := dc.PrincipalOf(ctx)
 	var ends []func()
+	var added []savedRegistration
 	for ; err == nil && len(lines) > 0; lines = lines[1:] {
 		var end func()
 		if err = synth.Granted(ctx, "svc/"+lines[0].name); err != nil {
 			break
 		}
 		if end, err = h.registry.Register(ctx, lines[0].name, lines[0].port); err == nil {
-			ends = append(ends, end)
+			ends, added = append(ends, end), append(added, savedRegistration{by.UID, lines[0].name, lines[0].port})
 		}
 	}
 	if err != nil {
@@ -66,7 +110,7 @@ func (h *registerHandle) Write(ctx context.Context, data []byte, _ int64) (int, 
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.ends = append(h.ends, ends...)
+	h.ends, h.lines = append(h.ends, ends...), append(h.lines, added...)
 	return len(data), nil
 }
 

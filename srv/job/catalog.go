@@ -143,11 +143,11 @@ func ready(j *scheduler.Job, task *work.Task) bool {
 	return task.Staying() && task.ReadyMs != 0 && j.Phase == work.Job_RUNNING && (!j.Paused || j.Freeze != nil)
 }
 
-// healthyLocked tells whether a task is ready, on a node that has been heard from lately.
+// healthyLocked tells whether a task is ready, on a node that has been heard from lately or whose daemon restarts.
 func (t *term) healthyLocked(j *scheduler.Job, task *work.Task, now time.Time) bool {
 	if !ready(j, task) {
 		return false
 	}
-	l := t.leases[task.Node]
-	return l != nil && now.Sub(l.heard) < silence && task.Fence > t.broker.Cell.Node(task.Node).LostThrough
+	l, n := t.leases[task.Node], t.broker.Cell.Node(task.Node)
+	return l != nil && (now.Sub(l.heard) < silence || n.Restarting) && task.Fence > n.LostThrough
 }

@@ -35,7 +35,7 @@ func (t *term) noteLocked(n *work.Node) {
 	} else if l == nil || l.epoch != n.Epoch {
 		t.leases[n.Id] = &lease{epoch: n.Epoch, ttl: ttl, renewed: now, began: now}
 	} else if l.ttl != ttl {
-		l.ttl, l.renewed = ttl, now
+		l.ttl, l.renewed, l.heard = ttl, now, now // its services stay listed until its first heartbeat
 	}
 }
 

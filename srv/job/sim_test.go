@@ -116,6 +116,26 @@ func TestARestartHasALongLeaseWhichEndsWithIt(t *testing.T) {
 	}
 }
 
+func TestAServiceStaysListedWhileItsNodeRestarts(t *testing.T) {
+	simulate(t, 2, func(c *cluster) {
+		listedFor := func(d time.Duration) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+				c.within(0, "two endpoints", c.endpoints(2))
+			}
+		}
+		c.submit("s type=service count=2 ports=p=80")
+		c.nodes[0].agent.Close(c.t.Context(), true)
+		listedFor(5 * time.Second)
+		c.rep.Resign()
+		c.rep.Lead()
+		listedFor(5 * time.Second)
+		c.nodes[0].boot()
+		listedFor(5 * time.Second)
+		c.nodes[0].wire.cut.Store(true)
+		c.within(2*time.Second, "its endpoint is gone", c.endpoints(1))
+	})
+}
+
 func TestWhatHasSucceededUntoldDoesNotRunAgain(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		simulate(t, 1, func(c *cluster) {

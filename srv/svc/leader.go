@@ -47,6 +47,7 @@ type registration struct {
 type announcement struct {
 	node, host string
 	serial     int64
+	ttl        time.Duration
 	ports      map[string][]uint32 // by name, sorted
 	expiry     *time.Timer
 }
@@ -272,7 +273,7 @@ func (l *leader) announce(node dc.NodeID, a *announcement, entries []*svcpb.Entr
 		}
 	}
 	l.byNode[node] = a
-	a.expiry = time.AfterFunc(registrationTTL, func() {
+	a.expiry = time.AfterFunc(a.ttl, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if l.byNode[node] == a {

@@ -20,6 +20,8 @@ const (
 // A Listener serves DNS at one address, over UDP and TCP.
 type Listener struct {
 	address string
+	tcp     net.Listener
+	udp     net.PacketConn
 	servers [2]*dns.Server
 	cancel  context.CancelFunc
 	serving sync.WaitGroup
@@ -35,8 +37,12 @@ func (d *DNS) Listen(address string) (*Listener, error) {
 	if err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
+	return d.serve(tcp, udp)
+}
+
+func (d *DNS) serve(tcp net.Listener, udp net.PacketConn) (_ *Listener, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &Listener{address: tcp.Addr().String(), cancel: cancel}
+	l := &Listener{address: tcp.Addr().String(), cancel: cancel, tcp: tcp, udp: udp}
 	l.servers = [2]*dns.Server{
 		{PacketConn: udp, UDPSize: maxUDPBytes},
 		{Listener: netutil.LimitListener(tcp, maxConnections)},

@@ -24,10 +24,12 @@ type Registrar struct {
 	cfg     RegistrarConfig
 	turn    chan struct{} // is full while an announcement is under way
 	changed chan struct{}
-	serial  int64 // guarded by turn
+	settled <-chan struct{} // nil unless registrations were inherited
 
-	mu      sync.Mutex
-	entries []*entry
+	mu         sync.Mutex
+	entries    []*entry
+	serial     int64
+	restarting bool
 }
 
 // RegistrarConfig is what a Registrar needs.
@@ -46,6 +48,8 @@ type entry struct {
 	port    uint32
 	by      dc.Principal
 	refused error // by the last announcement; guarded by turn
+
+	unclaimed bool // it is inherited, and no open file has it yet; guarded by mu
 }
 
 // NewRegistrar makes one. Its registrations last only while Run runs.
@@ -76,19 +80,25 @@ func (r *Registrar) Register(ctx context.Context, name string, port uint32) (end
 	if err := r.announce(ctx, e); err != nil {
 		return nil, err
 	}
-	return func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.entries = slices.DeleteFunc(r.entries, func(other *entry) bool { return other == e })
-		chans.Wake(r.changed)
-	}, nil
+	return func() { r.remove(func(other *entry) bool { return other == e }) }, nil
+}
+
+func (r *Registrar) remove(matches func(*entry) bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.entries = slices.DeleteFunc(r.entries, matches)
+	chans.Wake(r.changed)
 }
 
 // Run announces the list after each change, and regularly while it is not empty.
 func (r *Registrar) Run(ctx context.Context) {
 	var again <-chan time.Time
-	for {
+	for settled := r.settled; ; {
 		select {
+		case <-settled:
+			settled = nil
+			r.remove(func(e *entry) bool { return e.unclaimed })
+			r.tellReplicas(ctx) // which then forget the list of the previous daemon
 		case <-r.changed:
 		case <-again:
 		case <-ctx.Done():
@@ -138,20 +148,10 @@ func (r *Registrar) announce(ctx context.Context, fresh *entry) error {
 		}
 		entries = append(entries, fresh)
 	}
-	entries = slices.DeleteFunc(entries, func(e *entry) bool {
-		return e != fresh && errors.Is(r.cfg.Authorize(e.by, dc.VerbWrite, "svc/"+e.name), dc.Denied)
-	})
-	var messages []*svcpb.Entry
-	for _, e := range entries {
-		messages = append(messages,
-			&svcpb.Entry{Name: e.name, Port: e.port, By: rpc.PrincipalHeader(e.by), Fresh: e == fresh})
-	}
-	r.serial = max(r.serial+1, time.Now().UnixNano())
-	serial := r.serial
+	entries, request := r.prepare(entries, fresh)
 	var reply *svcpb.AnnounceReply
 	err := r.call(ctx, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		request := &svcpb.AnnounceRequest{Header: h, Entries: messages, Serial: serial}
-		reply, err = svcpb.NewRegistryClient(cc).Announce(ctx, request)
+		reply, err = svcpb.NewRegistryClient(cc).Announce(ctx, request(h))
 		return err
 	})
 	if err != nil {
@@ -167,6 +167,25 @@ func (r *Registrar) announce(ctx context.Context, fresh *entry) error {
 		r.entries = append(r.entries, fresh)
 	}
 	return fresh.refused
+}
+
+// prepare returns the entries that are still allowed, and makes the next announcement of them.
+func (r *Registrar) prepare(entries []*entry, fresh *entry) ([]*entry, func(*dcpb.Header) *svcpb.AnnounceRequest) {
+	entries = slices.DeleteFunc(entries, func(e *entry) bool {
+		return e != fresh && errors.Is(r.cfg.Authorize(e.by, dc.VerbWrite, "svc/"+e.name), dc.Denied)
+	})
+	var messages []*svcpb.Entry
+	for _, e := range entries {
+		messages = append(messages,
+			&svcpb.Entry{Name: e.name, Port: e.port, By: rpc.PrincipalHeader(e.by), Fresh: e == fresh})
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.serial = max(r.serial+1, time.Now().UnixNano())
+	serial, restarting := r.serial, r.restarting
+	return entries, func(h *dcpb.Header) *svcpb.AnnounceRequest {
+		return &svcpb.AnnounceRequest{Header: h, Entries: messages, Serial: serial, Restarting: restarting}
+	}
 }
 
 func (r *Registrar) noteRefusals(entries []*entry, fresh *entry, refusals []*svcpb.Refusal) {

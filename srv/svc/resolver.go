@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
 
 const dnsPort = 53
@@ -31,6 +32,8 @@ type Resolver struct {
 	shared   bool // the listener of --dns serves ip
 	closed   bool
 	warned   bool
+
+	inherited *handover.State
 }
 
 // NewResolver makes the resolver of a node. public is the listener of --dns, or nil.
@@ -62,7 +65,7 @@ func (r *Resolver) Start() bool {
 	defer r.mu.Unlock()
 	if r.listener == nil && !r.shared && !r.closed {
 		var err error
-		r.listener, err = r.dns.Listen(netip.AddrPortFrom(r.ip, dnsPort).String())
+		r.listener, err = r.dns.listenAgain(netip.AddrPortFrom(r.ip, dnsPort).String(), r.inherited, resolverSockets)
 		if err != nil && !r.warned {
 			r.warned = true
 			r.log.Warn("tasks on this node cannot resolve names in .dc", "err", err)

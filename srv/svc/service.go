@@ -5,7 +5,9 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -37,6 +39,7 @@ type Service struct {
 	dcpb.UnimplementedSvcServer
 	cfg     Config
 	current atomic.Pointer[leader]
+	stopped stoppedNodes
 }
 
 // New makes the service.
@@ -62,6 +65,11 @@ func (s *Service) Lead(ctx context.Context, jobs Jobs) {
 	l := newLeader(jobs, ctx.Done())
 	s.current.Store(l)
 	defer s.current.CompareAndSwap(l, nil)
+	var accepting sync.WaitGroup
+	defer accepting.Wait()
+	for node, list := range s.stopped.all() {
+		accepting.Go(func() { _, _ = registry{s: s}.accept(ctx, l, node, list.request, time.Until(list.until)) })
+	}
 	l.run(ctx)
 }
 
@@ -143,17 +151,31 @@ func (g registry) Announce(ctx context.Context, r *svcpb.AnnounceRequest) (*svcp
 	if err := checkCount(len(r.Entries)); err != nil {
 		return nil, err
 	}
+	by, err := rpc.Authorize(r.Header, dc.VerbUse, "svc")
+	if err != nil {
+		return nil, err
+	}
+	g.s.stopped.note(by.Node, r) // first, so that a term which begins meanwhile finds it
 	l, err := g.s.admit(ctx, r.Header, slices.ContainsFunc(r.Entries, (*svcpb.Entry).GetFresh))
 	if err != nil {
 		return nil, err
 	}
-	node := rpc.Principal(r.Header).Node
+	if r.Restarting {
+		return g.accept(ctx, l, by.Node, r, dc.RestartHold)
+	}
+	return g.accept(ctx, l, by.Node, r, registrationTTL)
+}
+
+// accept checks a node's list, and keeps it for ttl.
+func (g registry) accept(
+	ctx context.Context, l *leader, node dc.NodeID, r *svcpb.AnnounceRequest, ttl time.Duration,
+) (*svcpb.AnnounceReply, error) {
 	name, address, ok := g.s.cfg.Node(node)
 	host, _, err := net.SplitHostPort(address)
 	if !ok || err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "svc.register", "", "the leader does not know node %s yet", node)
 	}
-	a := &announcement{node: name, host: host, serial: r.Serial}
+	a := &announcement{node: name, host: host, serial: r.Serial, ttl: ttl}
 	refused := make([]error, len(r.Entries))
 	for i, e := range r.Entries {
 		refused[i] = g.check(ctx, l, node, e)

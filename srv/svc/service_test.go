@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -65,7 +66,9 @@ type testNode struct {
 	calls  atomic.Int64
 }
 
-func (r *rig) node(id dc.NodeID) *testNode {
+func (r *rig) node(id dc.NodeID) *testNode { return r.successor(id, nil) }
+
+func (r *rig) successor(id dc.NodeID, left *handover.State) *testNode {
 	n := &testNode{rig: r, id: id}
 	n.Registrar = NewRegistrar(RegistrarConfig{
 		Node: id, Cluster: n, Log: slog.New(slog.DiscardHandler),
@@ -76,6 +79,7 @@ func (r *rig) node(id dc.NodeID) *testNode {
 			return nil
 		},
 	})
+	n.Resume(left)
 	r.running.Go(func() { n.Run(r.Context()) })
 	return n
 }

@@ -26,10 +26,12 @@ const (
 )
 
 type AnnounceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Entries       []*Entry               `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
-	Serial        int64                  `protobuf:"varint,3,opt,name=serial,proto3" json:"serial,omitempty"` // a list replaces only one with a lower serial
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Header  *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Entries []*Entry               `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	Serial  int64                  `protobuf:"varint,3,opt,name=serial,proto3" json:"serial,omitempty"` // a list replaces only one with a lower serial
+	// The daemon stops for a planned restart. The list lasts dc.RestartHold, and a follower keeps it in case it is elected.
+	Restarting    bool `protobuf:"varint,4,opt,name=restarting,proto3" json:"restarting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -83,6 +85,13 @@ func (x *AnnounceRequest) GetSerial() int64 {
 		return x.Serial
 	}
 	return 0
+}
+
+func (x *AnnounceRequest) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
 }
 
 type Entry struct {
@@ -382,11 +391,14 @@ var File_registry_proto protoreflect.FileDescriptor
 const file_registry_proto_rawDesc = "" +
 	"\n" +
 	"\x0eregistry.proto\x12\tdc.svc.v1\x1a\trpc.proto\x1a\n" +
-	"work.proto\"|\n" +
+	"work.proto\"\x9c\x01\n" +
 	"\x0fAnnounceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12*\n" +
 	"\aentries\x18\x02 \x03(\v2\x10.dc.svc.v1.EntryR\aentries\x12\x16\n" +
-	"\x06serial\x18\x03 \x01(\x03R\x06serial\"g\n" +
+	"\x06serial\x18\x03 \x01(\x03R\x06serial\x12\x1e\n" +
+	"\n" +
+	"restarting\x18\x04 \x01(\bR\n" +
+	"restarting\"g\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12 \n" +

@@ -2,6 +2,7 @@ package builtin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -27,38 +28,43 @@ func (b *set) svcTree() tree.Tree {
 		names := &svc.DNS{Lookup: b.services.Lookup, Node: func(name string) (string, bool) {
 			return nodeAddress(env.Directory, name)
 		}}
-		var public *svc.Listener
-		if b.settings.DNS != "" {
-			if public, err = names.Listen(b.settings.DNS); err != nil {
-				return tree.Parts{}, fmt.Errorf("--dns %s: %w", b.settings.DNS, err)
+		resolver := svc.NewResolver(names, nil, env.Cluster, env.Node, env.Log)
+		sockets := &svc.Sockets{DNS: names, Address: b.settings.DNS, Resolver: resolver}
+		listening := func(address string, err error) error {
+			if err != nil {
+				return fmt.Errorf("--dns %s: %w", b.settings.DNS, err)
+			} else if address != "" {
+				env.Log.Info("answering DNS", "address", address)
 			}
-			env.Log.Info("answering DNS", "address", public.Address())
+			return nil
 		}
-		resolver := svc.NewResolver(names, public, env.Cluster, env.Node, env.Log)
+		b.services.Resume(env.Inherited)
+		if err := listening(sockets.Open(env.Inherited)); err != nil {
+			return tree.Parts{}, err
+		}
 		b.tasks.Extend(resolverExtension(resolver))
 		b.tasks.Extend(followKept(b.services))
 		services := keptServices{b.jobs, &svc.KeptEndpoints{Cache: b.services, Leader: b.jobs.Endpoints}}
 		registrar := svc.NewRegistrar(svc.RegistrarConfig{
 			Node: env.Node, Cluster: env.Client, Allowed: env.Format012, Authorize: env.Authorize, Log: env.Log,
 		})
+		registrar.Resume(env.Inherited)
 		discovery := &metrics.Discovery{Jobs: b.jobs}
 		return tree.Parts{
 			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(services, discovery.Targets, registrar)},
 			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": discovery},
 			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
-			Run: []tree.Loop{b.services.Run, registrar.Run},
+			Run:   []tree.Loop{b.services.Run, registrar.Run},
+			Start: func() error { return listening(sockets.Start()) },
 			Close: func(ctx context.Context) error {
-				if env.Ending() != tree.Aborting {
+				if next := env.Handover(); next != nil {
+					return errors.Join(registrar.Suspend(ctx, next), b.services.Suspend(next), sockets.Suspend(next))
+				} else if env.Ending() != tree.Aborting {
 					registrar.Close(ctx)
 				}
 				return nil
 			},
-			Release: func() error {
-				if resolver.Close(); public != nil {
-					public.Close()
-				}
-				return nil
-			},
+			Release: func() error { sockets.Close(); return nil },
 		}, nil
 	}}
 }
