@@ -72,6 +72,9 @@ type Data struct {
 
 	reported atomic.Bool // the last report was of nothing, so that no other is needed
 	writes   background
+
+	resuming     sync.WaitGroup // see Resume
+	stopResuming context.CancelFunc
 }
 
 // NewData makes the client of /dc/data on top of c.
@@ -87,11 +90,14 @@ func NewData(c *Client, cfg DataConfig) *Data {
 	}
 	d.locks.d, d.locks.lost = d, map[file.Ino]bool{}
 	d.reported.Store(true)
+	d.stopResuming = func() {}
 	return d
 }
 
 // Close gives up this node's locks and leases and waits until writes that nobody waits for any more have ended; each is bounded by a few seconds.
 func (d *Data) Close() {
+	d.stopResuming()
+	d.resuming.Wait()
 	d.locks.close()
 	var closing sync.WaitGroup
 	for i := range d.groups {

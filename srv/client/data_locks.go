@@ -26,6 +26,8 @@ type fileLocks struct {
 	session *fileSession      // the latest; nil before the first lock
 	lost    map[file.Ino]bool // files whose locks went with a session, until UnderLocks has told
 	closed  bool
+
+	restarting bool // sessions are to last for dc.RestartHold
 }
 
 // Lock takes l in place of what its owner held of those bytes. If another holder is in the way it says dc.Again, or with wait blocks as long as ctx lasts, unless
@@ -216,13 +218,9 @@ func (k *fileLocks) enter(ino file.Ino) (*lockedFile, error) {
 		return nil, dc.Errorf(dc.Unavailable, "lock", ino.String(), "this node is shutting down")
 	}
 	if k.session == nil || k.session.checkLocked() != nil {
-		k.session = newFileSession(k)
+		k.session = newFileSession(k, randomID())
 	}
-	f := k.session.files[ino]
-	if f == nil {
-		f = &lockedFile{s: k.session, ino: ino, turn: make(chan struct{}, 1), places: map[uint64]bool{}}
-		k.session.files[ino] = f
-	}
+	f := k.session.fileLocked(ino)
 	f.users++
 	return f, nil
 }

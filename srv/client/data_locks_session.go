@@ -35,18 +35,32 @@ type fileSession struct {
 
 	delegated map[file.Ino]*lockedFile
 	takes     [file.MaxDelegations]lockTakes
+
+	long      bool               // until is that of a restart
+	suspended bool               // this daemon changes its locks no more
+	resuming  bool               // it is an earlier daemon's, and no leader has heard this one's claim
+	unclaimed map[file.Lock]bool // that daemon's owners, as of allOf, whose files have not been resumed
 }
 
-func newFileSession(k *fileLocks) *fileSession {
+// newFileSession is called under k.mu.
+func newFileSession(k *fileLocks, id uint64) *fileSession {
 	ctx, stop := context.WithCancel(k.d.c.own())
 	s := &fileSession{
-		k: k, id: randomID(), stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1), doubts: make(chan struct{}, 1), listen: make(chan struct{}, 1),
+		k: k, id: id, stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1), doubts: make(chan struct{}, 1), listen: make(chan struct{}, 1),
 		known: make(chan struct{}), files: map[file.Ino]*lockedFile{}, delegated: map[file.Ino]*lockedFile{},
 	}
 	k.running.Go(func() { s.keep(ctx) })
 	k.running.Go(func() { s.resolve(ctx) })
 	k.running.Go(func() { s.hearRecalls(ctx) })
 	return s
+}
+
+// fileLocked gives a file of the session, which it adds if need be.
+func (s *fileSession) fileLocked(ino file.Ino) *lockedFile {
+	if s.files[ino] == nil {
+		s.files[ino] = &lockedFile{s: s, ino: ino, turn: make(chan struct{}, 1), places: map[uint64]bool{}}
+	}
+	return s.files[ino]
 }
 
 // close ends the session, so that others need not wait for its time to pass.
@@ -83,7 +97,10 @@ func (s *fileSession) loseFileLocked(ino file.Ino) {
 	}
 	s.k.d.c.cfg.Log.Warn("this node's locks of a file are lost: the new leader has refused them", "inode", uint64(ino))
 	s.ranges -= len(f.held)
-	s.k.lost[ino], f.held = true, nil
+	if f.reliedOnLocked() {
+		s.k.lost[ino] = true
+	}
+	f.held = nil
 	if f.losses++; f.users == 0 && !f.doubt {
 		delete(s.files, ino)
 	}
@@ -96,7 +113,7 @@ func (s *fileSession) endLocked(err error) {
 	s.err = err
 	s.stop()
 	for ino, f := range s.files {
-		if len(f.held) > 0 {
+		if f.reliedOnLocked() {
 			s.k.lost[ino] = true
 		}
 	}
@@ -146,17 +163,7 @@ func (s *fileSession) keep(ctx context.Context) {
 	tick := time.NewTicker(file.LockRenew)
 	defer tick.Stop()
 	for {
-		var out *dcpb.DataKeepLocksReply
-		var sent time.Duration
-		err := s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
-			sent = s.k.d.cfg.Clock()
-			q, err := s.question(h)
-			if err == nil {
-				out, err = c.KeepLocks(ctx, q)
-			}
-			return err
-		})
-		s.kept(sent, out, err)
+		_ = s.renew(ctx) // it is asked again while there is time
 		select {
 		case <-ctx.Done():
 			return
@@ -166,14 +173,34 @@ func (s *fileSession) keep(ctx context.Context) {
 	}
 }
 
+// renew asks one question, and takes the answer in.
+func (s *fileSession) renew(ctx context.Context) error {
+	var q *dcpb.DataKeepLocksRequest
+	var out *dcpb.DataKeepLocksReply
+	var sent time.Duration
+	err := s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+		sent = s.k.d.cfg.Clock()
+		if q, err = s.question(h); err == nil {
+			out, err = c.KeepLocks(ctx, q)
+		}
+		return err
+	})
+	s.kept(sent, q, out, err)
+	return err
+}
+
 // question is what keep says next. A session claims only while no request of its epoch has been made, so no grant can be missing from the claim.
 func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, error) {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	q := &dcpb.DataKeepLocksRequest{Header: h, Session: s.id, Epoch: s.epoch, Settled: s.settled, Register: s.epoch == 0}
+	s.number++
+	q.Number, q.Restarting, q.Suspended = s.number, s.k.restarting || s.resuming, s.suspended
+	if !q.Restarting { // the leader may shorten the session, and its answer be lost
+		s.until, s.long = min(s.until, s.k.d.cfg.Clock()+file.LockTTL), false
+	}
 	if !q.Register && !s.claimed {
-		s.number++
-		q.Claim, q.Number, q.Divisible = true, s.number, true
+		q.Claim, q.Divisible = true, true
 		for _, f := range s.files {
 			if f.undelegateLocked(); f.doubt {
 				chans.Wake(s.doubts)
@@ -185,7 +212,7 @@ func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, erro
 }
 
 // kept takes in the answer to a question of keep.
-func (s *fileSession) kept(sent time.Duration, out *dcpb.DataKeepLocksReply, err error) {
+func (s *fileSession) kept(sent time.Duration, q *dcpb.DataKeepLocksRequest, out *dcpb.DataKeepLocksReply, err error) {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	switch {
@@ -204,6 +231,13 @@ func (s *fileSession) kept(sent time.Duration, out *dcpb.DataKeepLocksReply, err
 			s.loseFileLocked(file.Ino(ino))
 		}
 		s.until, s.epoch, s.claimed = sent+file.LockTTL, out.Epoch, out.Known
+		if s.long = q.Restarting && out.Restarting; s.long {
+			s.until = sent + dc.RestartHold
+		}
+		if s.resuming && s.claimed { // the next question asks for the ordinary time
+			s.resuming = false
+			chans.Wake(s.wake)
+		}
 		if !s.claimed {
 			s.unknownLocked()
 		} else if s.known != nil {

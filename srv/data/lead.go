@@ -217,8 +217,10 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 	clean = true
 	for from := file.Ino(0); ctx.Err() == nil; {
 		var page []file.Ino
+		var held bool
 		err := r.Local(func(rd storage.Reader) error {
 			page = data.Orphans(rd, from, sweepPage)
+			held = len(page) > 0 && anyRestarting(rd)
 			return nil
 		})
 		if err != nil || len(page) == 0 {
@@ -228,7 +230,7 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 			return clean, err
 		}
 		// After the page was read: one that was made by then is noted as open once nothing is being made, and a slot that had come by then has made the term spare.
-		if open.isMaking() || t.sparing() {
+		if held || open.isMaking() || t.sparing() {
 			return false, nil
 		}
 		from = page[len(page)-1]

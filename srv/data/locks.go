@@ -50,7 +50,9 @@ type lockSession struct {
 	claimed bool
 	claim   uint64 // the number of its claim
 	settled uint64
-	ending  bool // its end is proposed: nothing is done for it any more
+	mode    sessionMode
+	asked   uint64 // the number of the request that has set it
+	ending  bool   // its end is proposed: nothing is done for it any more
 }
 
 func newLockSession(id uint64, node dc.NodeID) *lockSession {
@@ -88,9 +90,12 @@ func (l *locks) begin(ctx context.Context) (uint64, error) {
 	defer l.mu.Unlock()
 	l.epoch = res.Epoch
 	for _, r := range registered {
-		l.sessions[r.Session] = newLockSession(r.Session, dc.NodeID(r.Node))
+		s := l.inherit(r)
+		if l.sessions[s.id] = s; !s.claimed {
+			l.missing++
+		}
 	}
-	if l.missing = len(registered); l.missing == 0 {
+	if l.missing == 0 {
 		close(l.ready)
 	}
 	return l.epoch, nil
@@ -117,8 +122,8 @@ func (l *locks) propose(ctx context.Context, c *command.DataCommand) (*command.D
 	return propose(ctx, l.replica, l.replica.NewID(), c)
 }
 
-func (l *locks) record(ctx context.Context, s *lockSession, drop bool) error {
-	_, err := l.propose(ctx, &command.DataCommand{Op: &command.DataCommand_LockSession{LockSession: &command.DataLockSession{Session: s.id, Node: uint64(s.node), Drop: drop}}})
+func (l *locks) record(ctx context.Context, row *command.DataLockSession) error {
+	_, err := l.propose(ctx, &command.DataCommand{Op: &command.DataCommand_LockSession{LockSession: row}})
 	return err
 }
 
@@ -151,10 +156,10 @@ func (l *locks) settle(before bool) {
 }
 
 // register makes a session that holds nothing yet.
-func (l *locks) register(ctx context.Context, id uint64, node dc.NodeID) error {
+func (l *locks) register(ctx context.Context, id uint64, node dc.NodeID, mode sessionMode) error {
 	s := newLockSession(id, node)
-	s.claimed = true
-	if err := l.record(ctx, s, false); err != nil {
+	s.claimed, s.mode = true, mode
+	if err := l.record(ctx, s.row(mode)); err != nil {
 		return err
 	}
 	l.mu.Lock()
@@ -170,7 +175,7 @@ func (l *locks) drop(ctx context.Context, s *lockSession) error {
 	s.mu.Lock()
 	s.ending = true
 	s.mu.Unlock()
-	if err := l.record(ctx, s, true); err != nil {
+	if err := l.record(ctx, &command.DataLockSession{Session: s.id, Node: uint64(s.node), Drop: true}); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -235,7 +240,7 @@ func (l *locks) silent(s *lockSession, paused bool) bool {
 	if paused && !s.ending {
 		s.heard, s.awaited = time.Now(), time.Now()
 	}
-	return s.ending || time.Since(s.heard) > l.expiry
+	return s.ending || time.Since(s.heard) > l.expiryLocked(s)
 }
 
 // await waits until a session, or with 0 anybody, may be told how things stand with a file: all have claimed their locks, and no other has its delegation.

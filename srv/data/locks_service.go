@@ -40,6 +40,11 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 	if err != nil {
 		return nil, err
 	}
+	if q.Restarting {
+		if err := s.cfg.Format013.Check(); err != nil {
+			return nil, err
+		}
+	}
 	epoch, err := l.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -52,7 +57,7 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 	case q.End && se != nil:
 		return &dcpb.DataKeepLocksReply{Epoch: epoch, Lost: true}, l.drop(ctx, se)
 	case se == nil && q.Register:
-		if err := l.register(ctx, q.Session, node); err != nil {
+		if err := l.register(ctx, q.Session, node, modeOf(q.Restarting, q.Suspended)); err != nil {
 			return nil, err
 		}
 		if se, err = l.session(q.Session, node); err != nil {
@@ -75,10 +80,10 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session is being ended")
 	}
 	// Any answer extends the mount's locks, so one that keeps all others waiting gets none, and then expires.
-	if !se.claimed && time.Since(se.awaited) > l.expiry {
-		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session has not reported its locks within %s", l.expiry)
+	if expiry := l.expiryLocked(se); !se.claimed && time.Since(se.awaited) > expiry {
+		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session has not reported its locks within %s", expiry)
 	}
-	se.heard = time.Now()
+	se.heard, out.Restarting = time.Now(), se.mode == modeRestarting || se.mode == modeSuspended
 	return out, nil
 }
 
@@ -125,6 +130,9 @@ func (l *locks) keep(
 		was := se.claimed
 		se.claimed, se.claim = true, q.Number
 		l.settle(was)
+	}
+	if err := l.setModeLocked(ctx, se, epoch, q); err != nil {
+		return nil, err
 	}
 	return &dcpb.DataKeepLocksReply{Epoch: epoch, Known: se.claimed && (q.Epoch == epoch || q.Register)}, nil
 }

@@ -6348,18 +6348,21 @@ func (x *DataLockReply) GetRecalled() uint64 {
 }
 
 type DataKeepLocksRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Session       uint64                 `protobuf:"varint,2,opt,name=session,proto3" json:"session,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Settled       uint64                 `protobuf:"varint,4,opt,name=settled,proto3" json:"settled,omitempty"`
-	Register      bool                   `protobuf:"varint,5,opt,name=register,proto3" json:"register,omitempty"` // the session is new and holds nothing
-	Claim         bool                   `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`       // held is all that it holds
-	End           bool                   `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
-	Held          []*DataFileLock        `protobuf:"bytes,8,rep,name=held,proto3" json:"held,omitempty"`
-	Number        uint64                 `protobuf:"varint,9,opt,name=number,proto3" json:"number,omitempty"`           // of the claim
-	Divisible     bool                   `protobuf:"varint,10,opt,name=divisible,proto3" json:"divisible,omitempty"`    // the mount understands DataKeepLocksReply.refused
-	Refused       []uint64               `protobuf:"varint,11,rep,packed,name=refused,proto3" json:"refused,omitempty"` // set by the leader's guard, for that reply
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Header    *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Session   uint64                 `protobuf:"varint,2,opt,name=session,proto3" json:"session,omitempty"`
+	Epoch     uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Settled   uint64                 `protobuf:"varint,4,opt,name=settled,proto3" json:"settled,omitempty"`
+	Register  bool                   `protobuf:"varint,5,opt,name=register,proto3" json:"register,omitempty"` // the session is new and holds nothing
+	Claim     bool                   `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`       // held is all that it holds
+	End       bool                   `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
+	Held      []*DataFileLock        `protobuf:"bytes,8,rep,name=held,proto3" json:"held,omitempty"`
+	Number    uint64                 `protobuf:"varint,9,opt,name=number,proto3" json:"number,omitempty"`           // of the request; 0.12 numbers only claims
+	Divisible bool                   `protobuf:"varint,10,opt,name=divisible,proto3" json:"divisible,omitempty"`    // the mount understands DataKeepLocksReply.refused
+	Refused   []uint64               `protobuf:"varint,11,rep,packed,name=refused,proto3" json:"refused,omitempty"` // set by the leader's guard, for that reply
+	// The following need the format of 0.13. Of two requests, that with the greater number counts.
+	Restarting    bool `protobuf:"varint,12,opt,name=restarting,proto3" json:"restarting,omitempty"` // the session is to last for dc.RestartHold
+	Suspended     bool `protobuf:"varint,13,opt,name=suspended,proto3" json:"suspended,omitempty"`   // with register or claim: it changes no lock before its next request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6471,12 +6474,27 @@ func (x *DataKeepLocksRequest) GetRefused() []uint64 {
 	return nil
 }
 
+func (x *DataKeepLocksRequest) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
+}
+
+func (x *DataKeepLocksRequest) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
+}
+
 type DataKeepLocksReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Known         bool                   `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"`            // the session takes part in this epoch
 	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"`              // it has ended, and with it its locks
 	Refused       []uint64               `protobuf:"varint,4,rep,packed,name=refused,proto3" json:"refused,omitempty"` // files whose locks are lost; the session must claim again without them
+	Restarting    bool                   `protobuf:"varint,5,opt,name=restarting,proto3" json:"restarting,omitempty"`  // the session lasts for dc.RestartHold, under any leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6537,6 +6555,13 @@ func (x *DataKeepLocksReply) GetRefused() []uint64 {
 		return x.Refused
 	}
 	return nil
+}
+
+func (x *DataKeepLocksReply) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
 }
 
 type DataLocksRequest struct {
@@ -8592,7 +8617,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06queued\x18\x04 \x01(\bR\x06queued\x12/\n" +
 	"\bconflict\x18\x05 \x01(\v2\x13.dc.v1.DataFileLockR\bconflict\x12\x1c\n" +
 	"\tdelegated\x18\x06 \x01(\bR\tdelegated\x12\x1a\n" +
-	"\brecalled\x18\a \x01(\x04R\brecalled\"\xc4\x02\n" +
+	"\brecalled\x18\a \x01(\x04R\brecalled\"\x82\x03\n" +
 	"\x14DataKeepLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -8605,12 +8630,19 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06number\x18\t \x01(\x04R\x06number\x12\x1c\n" +
 	"\tdivisible\x18\n" +
 	" \x01(\bR\tdivisible\x12\x18\n" +
-	"\arefused\x18\v \x03(\x04R\arefused\"n\n" +
+	"\arefused\x18\v \x03(\x04R\arefused\x12\x1e\n" +
+	"\n" +
+	"restarting\x18\f \x01(\bR\n" +
+	"restarting\x12\x1c\n" +
+	"\tsuspended\x18\r \x01(\bR\tsuspended\"\x8e\x01\n" +
 	"\x12DataKeepLocksReply\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05known\x18\x02 \x01(\bR\x05known\x12\x12\n" +
 	"\x04lost\x18\x03 \x01(\bR\x04lost\x12\x18\n" +
-	"\arefused\x18\x04 \x03(\x04R\arefused\"O\n" +
+	"\arefused\x18\x04 \x03(\x04R\arefused\x12\x1e\n" +
+	"\n" +
+	"restarting\x18\x05 \x01(\bR\n" +
+	"restarting\"O\n" +
 	"\x10DataLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x98\x01\n" +

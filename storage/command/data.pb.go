@@ -137,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56, 0}
+	return file_data_proto_rawDescGZIP(), []int{57, 0}
 }
 
 type DataArrive_Step int32
@@ -189,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57, 0}
+	return file_data_proto_rawDescGZIP(), []int{58, 0}
 }
 
 type DataCommand struct {
@@ -3949,10 +3949,14 @@ func (*DataLockEpoch) Descriptor() ([]byte, []int) {
 
 // DataLockSession registers a mount's session, or drops it.
 type DataLockSession struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Session       uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	Drop          bool                   `protobuf:"varint,3,opt,name=drop,proto3" json:"drop,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Session uint64                 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
+	Node    uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Drop    bool                   `protobuf:"varint,3,opt,name=drop,proto3" json:"drop,omitempty"`
+	// The following need the format of 0.13.
+	Restarting    bool            `protobuf:"varint,4,opt,name=restarting,proto3" json:"restarting,omitempty"` // it lasts for dc.RestartHold, and the group purges nothing meanwhile
+	Suspended     bool            `protobuf:"varint,5,opt,name=suspended,proto3" json:"suspended,omitempty"`   // held is all that it holds, so a new leader need not wait for it
+	Held          []*DataHeldLock `protobuf:"bytes,6,rep,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4008,6 +4012,120 @@ func (x *DataLockSession) GetDrop() bool {
 	return false
 }
 
+func (x *DataLockSession) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
+}
+
+func (x *DataLockSession) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
+}
+
+func (x *DataLockSession) GetHeld() []*DataHeldLock {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+// DataHeldLock is a file.Lock of a suspended session.
+type DataHeldLock struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Owner         uint64                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Start         uint64                 `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
+	End           uint64                 `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
+	Exclusive     bool                   `protobuf:"varint,5,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	Flock         bool                   `protobuf:"varint,6,opt,name=flock,proto3" json:"flock,omitempty"`
+	Pid           uint32                 `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataHeldLock) Reset() {
+	*x = DataHeldLock{}
+	mi := &file_data_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataHeldLock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataHeldLock) ProtoMessage() {}
+
+func (x *DataHeldLock) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataHeldLock.ProtoReflect.Descriptor instead.
+func (*DataHeldLock) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *DataHeldLock) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataHeldLock) GetOwner() uint64 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
+func (x *DataHeldLock) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *DataHeldLock) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *DataHeldLock) GetExclusive() bool {
+	if x != nil {
+		return x.Exclusive
+	}
+	return false
+}
+
+func (x *DataHeldLock) GetFlock() bool {
+	if x != nil {
+		return x.Flock
+	}
+	return false
+}
+
+func (x *DataHeldLock) GetPid() uint32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
 // DataSpread tells a group which one it is, and where new directories go.
 type DataSpread struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -4022,7 +4140,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4034,7 +4152,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4047,7 +4165,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -4096,7 +4214,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4226,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4239,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -4154,7 +4272,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4284,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4297,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -4248,7 +4366,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4378,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4391,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -4343,7 +4461,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4473,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4486,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -4405,7 +4523,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4535,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4548,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -4472,7 +4590,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +4602,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +4615,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -4524,7 +4642,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4654,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4667,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -4576,7 +4694,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4706,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4719,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4672,7 +4790,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4684,7 +4802,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4697,7 +4815,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -4734,7 +4852,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4864,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4877,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -4807,7 +4925,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4937,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4950,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -4901,7 +5019,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +5031,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +5044,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataFence) GetLock() string {
@@ -4970,7 +5088,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4982,7 +5100,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4995,7 +5113,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -5175,7 +5293,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5187,7 +5305,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5200,7 +5318,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5504,7 +5622,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5516,7 +5634,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5529,7 +5647,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5578,7 +5696,7 @@ type DataQuotaNames struct {
 
 func (x *DataQuotaNames) Reset() {
 	*x = DataQuotaNames{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5590,7 +5708,7 @@ func (x *DataQuotaNames) String() string {
 func (*DataQuotaNames) ProtoMessage() {}
 
 func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5603,7 +5721,7 @@ func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
 func (*DataQuotaNames) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataQuotaNames) GetDir() uint64 {
@@ -5637,7 +5755,7 @@ type DataQuotaCount struct {
 
 func (x *DataQuotaCount) Reset() {
 	*x = DataQuotaCount{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +5767,7 @@ func (x *DataQuotaCount) String() string {
 func (*DataQuotaCount) ProtoMessage() {}
 
 func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +5780,7 @@ func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
 func (*DataQuotaCount) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataQuotaCount) GetFiles() int64 {
@@ -5726,7 +5844,7 @@ type DataQuotaRepair struct {
 
 func (x *DataQuotaRepair) Reset() {
 	*x = DataQuotaRepair{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5856,7 @@ func (x *DataQuotaRepair) String() string {
 func (*DataQuotaRepair) ProtoMessage() {}
 
 func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5869,7 @@ func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
 func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataQuotaRepair) GetSlot() uint32 {
@@ -5790,7 +5908,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5802,7 +5920,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +5933,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -5872,7 +5990,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5884,7 +6002,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5897,7 +6015,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{66}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -5940,7 +6058,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5952,7 +6070,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5965,7 +6083,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{67}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -6006,7 +6124,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6018,7 +6136,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6031,7 +6149,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{68}
+	return file_data_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -6052,7 +6170,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6064,7 +6182,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6077,7 +6195,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{69}
+	return file_data_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -6111,7 +6229,7 @@ type DataRaiseFences struct {
 
 func (x *DataRaiseFences) Reset() {
 	*x = DataRaiseFences{}
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6123,7 +6241,7 @@ func (x *DataRaiseFences) String() string {
 func (*DataRaiseFences) ProtoMessage() {}
 
 func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6136,7 +6254,7 @@ func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRaiseFences.ProtoReflect.Descriptor instead.
 func (*DataRaiseFences) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{70}
+	return file_data_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataRaiseFences) GetFences() []*DataFence {
@@ -6465,11 +6583,24 @@ const file_data_proto_rawDesc = "" +
 	"\x0fDataCloneCursor\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\"\x0f\n" +
-	"\rDataLockEpoch\"S\n" +
+	"\rDataLockEpoch\"\xc2\x01\n" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"\x97\x01\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\x12\x1e\n" +
+	"\n" +
+	"restarting\x18\x04 \x01(\bR\n" +
+	"restarting\x12\x1c\n" +
+	"\tsuspended\x18\x05 \x01(\bR\tsuspended\x12/\n" +
+	"\x04held\x18\x06 \x03(\v2\x1b.dc.command.v1.DataHeldLockR\x04held\"\xa4\x01\n" +
+	"\fDataHeldLock\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\x04R\x05owner\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x04 \x01(\x04R\x03end\x12\x1c\n" +
+	"\texclusive\x18\x05 \x01(\bR\texclusive\x12\x14\n" +
+	"\x05flock\x18\x06 \x01(\bR\x05flock\x12\x10\n" +
+	"\x03pid\x18\a \x01(\rR\x03pid\"\x97\x01\n" +
 	"\n" +
 	"DataSpread\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
@@ -6700,7 +6831,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -6751,39 +6882,40 @@ var file_data_proto_goTypes = []any{
 	(*DataCloneCursor)(nil),      // 46: dc.command.v1.DataCloneCursor
 	(*DataLockEpoch)(nil),        // 47: dc.command.v1.DataLockEpoch
 	(*DataLockSession)(nil),      // 48: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),           // 49: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),          // 50: dc.command.v1.DataPlanner
-	(*DataLend)(nil),             // 51: dc.command.v1.DataLend
-	(*DataLoan)(nil),             // 52: dc.command.v1.DataLoan
-	(*DataRow)(nil),              // 53: dc.command.v1.DataRow
-	(*DataSettle)(nil),           // 54: dc.command.v1.DataSettle
-	(*DataRecall)(nil),           // 55: dc.command.v1.DataRecall
-	(*DataSettled)(nil),          // 56: dc.command.v1.DataSettled
-	(*DataShare)(nil),            // 57: dc.command.v1.DataShare
-	(*DataPlace)(nil),            // 58: dc.command.v1.DataPlace
-	(*DataLeave)(nil),            // 59: dc.command.v1.DataLeave
-	(*DataArrive)(nil),           // 60: dc.command.v1.DataArrive
-	(*DataFence)(nil),            // 61: dc.command.v1.DataFence
-	(*DataResult)(nil),           // 62: dc.command.v1.DataResult
-	(*DataInode)(nil),            // 63: dc.command.v1.DataInode
-	(*DataDentry)(nil),           // 64: dc.command.v1.DataDentry
-	(*DataQuotaNames)(nil),       // 65: dc.command.v1.DataQuotaNames
-	(*DataQuotaCount)(nil),       // 66: dc.command.v1.DataQuotaCount
-	(*DataQuotaRepair)(nil),      // 67: dc.command.v1.DataQuotaRepair
-	(*DataRemoval)(nil),          // 68: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 69: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 70: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 71: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 72: dc.command.v1.DataUsage
-	(*DataRaiseFences)(nil),      // 73: dc.command.v1.DataRaiseFences
-	(*DataCatalogStep)(nil),      // 74: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 75: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 76: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 77: dc.command.v1.DataDropVersions
+	(*DataHeldLock)(nil),         // 49: dc.command.v1.DataHeldLock
+	(*DataSpread)(nil),           // 50: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 51: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 52: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 53: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 54: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 55: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 56: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 57: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 58: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 59: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 60: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 61: dc.command.v1.DataArrive
+	(*DataFence)(nil),            // 62: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 63: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 64: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 65: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 66: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 67: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 68: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 69: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 70: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 71: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 72: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 73: dc.command.v1.DataUsage
+	(*DataRaiseFences)(nil),      // 74: dc.command.v1.DataRaiseFences
+	(*DataCatalogStep)(nil),      // 75: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 76: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 77: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 78: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	52, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	53, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
 	21, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
 	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	18, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
@@ -6802,34 +6934,34 @@ var file_data_proto_depIdxs = []int32{
 	48, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
 	20, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
 	38, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	49, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	51, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	54, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	55, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	56, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	59, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	60, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	50, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	50, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	52, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	55, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	56, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	57, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	60, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	61, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	51, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
 	33, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
 	23, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	74, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	75, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	76, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	77, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	75, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	76, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	77, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	78, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
 	44, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
 	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
 	22, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
-	73, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
+	74, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
 	4,  // 42: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
 	10, // 43: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
 	10, // 44: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
 	3,  // 45: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	53, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	68, // 47: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	54, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	69, // 47: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
 	25, // 48: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
 	28, // 49: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
 	29, // 50: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
@@ -6838,46 +6970,47 @@ var file_data_proto_depIdxs = []int32{
 	28, // 53: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
 	29, // 54: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
 	28, // 55: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	72, // 56: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	72, // 57: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	67, // 58: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	73, // 56: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	73, // 57: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	68, // 58: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
 	40, // 59: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
 	42, // 60: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
 	31, // 61: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
 	31, // 62: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
 	0,  // 63: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
 	45, // 64: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	53, // 65: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	53, // 66: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	52, // 67: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	58, // 68: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	59, // 69: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 70: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 71: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	53, // 72: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	28, // 73: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	61, // 74: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	63, // 75: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	52, // 76: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	25, // 77: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	68, // 78: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 79: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	24, // 80: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	46, // 81: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 82: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 83: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	65, // 84: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 85: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	66, // 86: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	66, // 87: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 88: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 89: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	61, // 90: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	49, // 65: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
+	54, // 66: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	54, // 67: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	53, // 68: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	59, // 69: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	60, // 70: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 71: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 72: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	54, // 73: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	28, // 74: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	62, // 75: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	64, // 76: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	53, // 77: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	25, // 78: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	69, // 79: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 80: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	24, // 81: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	46, // 82: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 83: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 84: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	66, // 85: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 86: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	67, // 87: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	67, // 88: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 89: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 90: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	62, // 91: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
+	92, // [92:92] is the sub-list for method output_type
+	92, // [92:92] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -6931,15 +7064,15 @@ func file_data_proto_init() {
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
 	file_data_proto_msgTypes[24].OneofWrappers = []any{}
 	file_data_proto_msgTypes[29].OneofWrappers = []any{}
-	file_data_proto_msgTypes[48].OneofWrappers = []any{}
-	file_data_proto_msgTypes[60].OneofWrappers = []any{}
+	file_data_proto_msgTypes[49].OneofWrappers = []any{}
+	file_data_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

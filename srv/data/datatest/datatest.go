@@ -76,6 +76,8 @@ type node struct {
 	client *client.Data
 	files  *writeback.Cache
 	slept  atomic.Int64 // a time.Duration
+
+	connect func() // makes client and files
 }
 
 // An Option changes how the services are started.
@@ -178,8 +180,11 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	}
 	for _, x := range c.nodes {
 		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
-		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
-		x.files = writeback.New(x.client, writeback.Config{Node: x.id, Format012: o.format012, Clock: clock})
+		x.connect = func() {
+			x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
+			x.files = writeback.New(x.client, writeback.Config{Node: x.id, Format012: o.format012, Clock: clock})
+		}
+		x.connect()
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
@@ -256,6 +261,9 @@ func (c *Cluster) Client(n dc.NodeID) *client.Data { return c.nodes[n-1].client 
 
 // Files is node n's client with write-back, as a mount has it.
 func (c *Cluster) Files(n dc.NodeID) *writeback.Cache { return c.nodes[n-1].files }
+
+// Reconnect gives node n, which is not the first, new clients. The test has closed the old ones.
+func (c *Cluster) Reconnect(n dc.NodeID) { c.nodes[n-1].connect() }
 
 // Store is node n's block store.
 func (c *Cluster) Store(n dc.NodeID) *block.Store { return c.nodes[n-1].store }

@@ -18,12 +18,14 @@ func (o *operation) lockEpoch() (*command.DataResult, error) {
 	return &command.DataResult{Epoch: l.Epoch}, nil
 }
 
-// lockSession registers a session or drops it; what is so already stays so.
+// lockSession registers a session, replaces its row or drops it; what is so already stays so.
 func (o *operation) lockSession(c *command.DataLockSession) (*command.DataResult, error) {
 	if c.Drop {
 		o.tx.Delete(sessionKey(c.Session))
 	} else {
-		o.tx.Set(sessionKey(c.Session), encode(&command.DataLockSession{Session: c.Session, Node: c.Node}))
+		o.tx.Set(sessionKey(c.Session), encode(&command.DataLockSession{
+			Session: c.Session, Node: c.Node, Restarting: c.Restarting, Suspended: c.Suspended, Held: c.Held,
+		}))
 	}
 	return &command.DataResult{}, nil
 }
