@@ -138,6 +138,9 @@ func Mount(cfg Config) (*Mounted, error) {
 	}
 	m.own.connection = c
 	m.views.add(tree, traced)
+	if data, ok := cfg.Data.(recorder); ok {
+		data.KeepRecords(cfg.Table.Section(ownName + " data"))
+	}
 	m.own.attach(m.device.settings(), inherited, inherited && (saved == nil || saved.Crashed))
 	section := cfg.Table.Section(ownName)
 	if !inherited {

@@ -1,6 +1,7 @@
 package fs
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,11 @@ const ownName = "mount"
 type suspender interface {
 	Suspend(ctx context.Context) (json.RawMessage, error)
 	Resume(state json.RawMessage, done func())
+}
+
+// A recorder is such a server that can find the open files of the node's own mount again after a crash.
+type recorder interface {
+	KeepRecords(*handover.Section)
 }
 
 // A selfCaller is a server that makes system calls on the node's own mount.
@@ -111,8 +117,8 @@ func (s *service) resume(saved *savedService, records *handover.Section, of *han
 		r.Saved = &saved.Synth
 	}
 	s.synth.Resume(r)
-	if data, ok := s.data.(suspender); ok && saved != nil {
-		data.Resume(saved.Data, of.Resuming())
+	if data, ok := s.data.(suspender); ok {
+		data.Resume(cmp.Or(saved, &savedService{}).Data, of.Resuming())
 	}
 }
 

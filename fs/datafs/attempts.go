@@ -13,13 +13,14 @@ import (
 // Attempts follows the attempts of tasks that use one sandbox, or one shim without a sandbox, one after the other.
 type Attempts struct {
 	of   *losses
+	host bool
 	task atomic.Pointer[task]
 }
 
 // BeginTask names the first attempt. handedOver says that the daemon which has served it before has stopped cleanly.
 func (a *Attempts) BeginTask(g *synth.Guest, handedOver bool) {
 	if g.Attempt != nil {
-		t := a.of.begin(idOf(g.Attempt), g.Service, g.Adopted, handedOver)
+		t := a.of.begin(idOf(g.Attempt), g.Service, a.host, g.Adopted, handedOver)
 		t.deadline.Store(int64(g.Lease))
 		t.outlivesLease.Store(g.OutlivesLease)
 		a.task.Store(t)
@@ -33,7 +34,7 @@ func (a *Attempts) SetAttempt(next *work.Attempt) {
 		return
 	}
 	if next != nil {
-		a.task.Store(a.of.begin(idOf(next), last.service, false, false))
+		a.task.Store(a.of.begin(idOf(next), last.service, a.host, false, false))
 	}
 	last.retire()
 	_ = last.update(func() { last.gone = true })
@@ -60,13 +61,14 @@ type HostTasks interface {
 // FollowHostTask begins to follow a task without a sandbox. Its processes are found through tasks.
 func (f *FS) FollowHostTask(g *synth.Guest, tasks HostTasks) *Attempts {
 	f.hostTasks.Store(&tasks)
-	a := &Attempts{of: f.losses}
+	a := &Attempts{of: f.losses, host: true}
 	a.BeginTask(g, true)
 	return a
 }
 
 // taskOf gives the task that a thread belongs to, or nil. On the node's own mount that may read /proc.
 func (f *FS) taskOf(pid uint32) *task {
+	f.awaitTasks()
 	if tasks := f.hostTasks.Load(); !f.guest && tasks != nil && pid != 0 {
 		if a := (*tasks).HostAttempt(pid); a != nil {
 			return f.losses.find(idOf(a))

@@ -46,6 +46,10 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 
 func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.Status) {
 	ino := file.Ino(in.NodeId)
+	if fh := in.Fh(); fh != 0 && f.isStale(ino, fh) {
+		_, st := f.opened(&in.InHeader, in.NodeId, fh)
+		return file.Attr{}, st
+	}
 	n := f.open(ino)
 	if n == nil {
 		if a, left := f.cfg.Service.Leased(ino); left > 0 {
@@ -101,7 +105,7 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 				return f.status(ctx, err)
 			}
 			return f.setAttr(ctx, in, set, out)
-		case f.guest && set.Size != nil: // its fence may have gone with an earlier daemon
+		case st != fuse.EBADF && set.Size != nil: // its fence may have gone with an earlier daemon
 			return st
 		}
 	}
@@ -150,6 +154,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	}
 	if n != nil && set.Size != nil {
 		n.twins.zeroed(f, *set.Size, file.MaxFileBytes)
+		n.truncatedPages(f, a.Version)
 	}
 	a = f.saw(a)
 	*out = fuse.AttrOut{}

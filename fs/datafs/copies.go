@@ -57,7 +57,13 @@ type copyWait struct {
 // abandoned returns an error if the caller has been asked to stop, or the daemon. Other signals do not end the wait,
 // because few programs retry an fsync.
 func (n *copyWait) abandoned() error {
-	const unlimited = 365 * 24 * time.Hour // without a deadline, every signal would end it
+	const unlimited = 365 * 24 * time.Hour                     // without a deadline, every signal would end it
+	if n.fs.restarting.Load() && n.request.Opcode == opFsync { // a synchronous write must not be served twice
+		ctx, stop := n.door.Context(n.interrupt, n.request, 0)
+		defer stop()
+		<-ctx.Done()
+		return errRestarting
+	}
 	if n.fs.stopping.Load() {
 		return dc.Errorf(dc.Unavailable, "fsync", n.ino.String(), "the daemon stops, and some blocks have one copy")
 	}
@@ -195,6 +201,9 @@ func (n *copyWait) awaitBlocks(ctx context.Context, service Replicator, ids []fi
 	}
 	return nil
 }
+
+// errRestarting ends an fsync that the next daemon serves again.
+var errRestarting error = dc.Errorf(dc.Interrupted, "fsync", "", "the daemon restarts, and some blocks have one copy")
 
 var errNoProgress = errors.New("no progress")
 

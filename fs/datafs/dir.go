@@ -75,7 +75,9 @@ func (f *FS) ReleaseDir(in *fuse.ReleaseIn) {
 	delete(f.dirs, in.Fh)
 	f.mu.Unlock()
 	if d != nil {
-		f.kernel.CloseListing(d.listing)
+		if f.kernel.CloseListing(d.listing); d.revived {
+			f.kernel.CloseResumed(d.ino)
+		}
 		f.cfg.Service.Closed(d.ino)
 	}
 }
@@ -85,11 +87,10 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	f.mu.Lock()
 	d := f.dirs[in.Fh]
 	f.mu.Unlock()
-	if d == nil && f.guest && in.Offset == 0 {
+	if d == nil && (f.guest || f.takenOver) && in.Offset == 0 {
 		return f.reopenDir(cancel, in, out)
 	} else if d == nil {
-		f.LoseDescriptor() // many programs would take the error for the end of the listing
-		return fuse.EBADF
+		return f.loseListing(&in.InHeader)
 	}
 	ctx, stop, err := f.beginOn(d.by, cancel, &in.InHeader)
 	defer stop()
@@ -104,6 +105,18 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 		kernelcache.EndUncached(out)
 	}
 	return st
+}
+
+// loseListing answers a READDIR in the middle of a listing that an earlier daemon began.
+func (f *FS) loseListing(in *fuse.InHeader) fuse.Status {
+	f.taskOf(in.Pid).end(lostDescriptor) // many programs would take the error for the end of the listing
+	if f.guest || !f.takenOver {
+		return fuse.EBADF
+	}
+	ctx, stop := f.context(nil, in, dc.OpTimeout)
+	defer stop()
+	return f.status(ctx, dc.Errorf(dc.Stale, "list", file.Ino(in.NodeId).String(),
+		"the node's daemon ended in the middle of the listing; list the directory from its start"))
 }
 
 // reopenDir begins a listing on a handle that an earlier daemon gave out. The kernel sends one READDIR at a time for

@@ -19,6 +19,7 @@ const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
 // A handle is an open file description.
 type handle struct {
 	inode    *inode
+	number   uint64
 	view     *FS        // the mount that it belongs to
 	claims   file.Claim // what it needs while it is open
 	flags    uint32
@@ -33,10 +34,13 @@ type handle struct {
 	locker   synth.LockingThread
 
 	drops       int        // of the inode, as of its open or last fsync; under inode.mu
+	dropped     error      // of an earlier daemon, which no fsync has reported; under inode.mu
 	lossesAdded uint64     // losses.added at its open
-	task        *task      // nil outside tasks
-	fragile     bool       // task counts it; under FS.mu
+	task        *task      // nil outside tasks; see awaitTasks
+	attempt     attemptID  // of that task
 	mappable    marks.Slot // see losses.markMappable
+
+	handleCrash
 }
 
 // condition is what the handle's writes are conditioned on.
@@ -68,6 +72,7 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 		return dc.Errorf(dc.Unsupported, "setxattr", synth.FenceXattr,
 			"the task has an exclusive volume, so all its changes in /dc/data are under its own token %s", f.fence)
 	}
+	f.awaitTasks()
 	f.mu.Lock()
 	var of []*handle
 	for _, h := range f.handles {
@@ -83,10 +88,7 @@ func (f *FS) setFence(in *fuse.InHeader, value []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, h := range mine {
-		if !h.fragile {
-			h.fragile = true
-			err = cmp.Or(err, h.task.countFragile(1))
-		}
+		err = cmp.Or(err, h.tieLocked(h.task))
 		h.fence.Store(&fence)
 	}
 	return err
@@ -203,41 +205,58 @@ func (f *FS) claimsToMake(flags uint32) file.Claim {
 }
 
 func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
-	h := f.newHandle(by, flags, c)
-	if h.appends || flags&fmodeExec == 0 && (f.guest || !h.writable && f.mapsDirect.Load()) {
-		h.direct = true
-		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
-	}
 	f.mu.Lock()
-	defer f.mu.Unlock()
 	f.last++
 	out.Fh = f.last<<1 | handleBits(flags)
-	f.handles[out.Fh] = h
+	f.mu.Unlock()
+	h := f.newHandle(out.Fh, by, flags, c)
+	if h.bypasses() {
+		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
+	}
 	return h
 }
 
-func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
-	h := &handle{
-		inode: f.acquire(c), flags: flags, opener: by.header.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY,
-		sync: flags&unix.O_DSYNC != 0, direct: flags&unix.O_DIRECT != 0,
+// bypasses tells whether the handle is opened with FOPEN_DIRECT_IO.
+func (h *handle) bypasses() bool {
+	return h.appends || h.flags&fmodeExec == 0 && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
+}
+
+func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content) *handle {
+	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, lossesAdded: f.losses.added.Load()}
+	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
+	if f.guest || writes || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
+		h.task = f.taskOf(by.header.Pid)
 	}
-	h.view, h.by, h.claims = f, by, f.claimsFor(flags)
-	h.losses = h.inode.lossesSoFar()
-	h.inode.mu.Lock()
-	h.drops, h.lossesAdded = h.inode.drops, f.losses.added.Load()
-	h.inode.mu.Unlock()
-	if f.guest || h.writable || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
-		h.task = f.taskOf(h.opener)
-	}
-	if !f.guest && flags&unix.O_ACCMODE == unix.O_RDWR {
-		h.mappable, h.fragile = f.losses.markMappable(h.inode.ino, h.task.id()), true
-		_ = h.task.countFragile(1) // without the mark, only a task that still runs is ended
-	}
-	h.appends = h.writable && flags&unix.O_APPEND != 0
-	if f.guest && h.writable {
-		h.inode.bypassed.Store(true)
-	}
+	h.attempt = h.task.id()
+	f.addHandle(h)
 	return h
+}
+
+// addHandle completes a handle from its inode, number, opener and flags, and makes it known.
+func (f *FS) addHandle(h *handle) {
+	n, mode := h.inode, h.flags&unix.O_ACCMODE
+	h.view, h.opener, h.claims = f, h.by.header.Pid, f.claimsFor(h.flags)
+	h.writable, h.sync = mode != unix.O_RDONLY, h.flags&unix.O_DSYNC != 0
+	h.appends = h.writable && h.flags&unix.O_APPEND != 0
+	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()
+	h.losses = n.lossesSoFar()
+	mappable := !f.guest && mode == unix.O_RDWR
+	n.mu.Lock()
+	h.drops, n.ownMappable = n.drops, n.ownMappable || mappable
+	n.recordPagesLocked()
+	n.mu.Unlock()
+	if mappable {
+		h.mappable = f.losses.markMappable(n.ino, h.attempt)
+	}
+	if f.guest && h.writable {
+		n.bypassed.Store(true)
+	}
+	f.mu.Lock()
+	f.handles[h.number] = h
+	f.mu.Unlock()
+	if mappable || h.flags&fmodeExec != 0 {
+		h.record(recordedOpen)
+	}
 }
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
@@ -310,6 +329,7 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 }
 
 func (f *FS) handle(fh uint64) *handle {
+	f.awaitTasks()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.handles[fh]
@@ -336,6 +356,7 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	paging := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.claims != file.ClaimExec
 	races := false
 	if paging && !f.guest {
+		h.record(recordedPages)
 		h.inode.pagedBy.Store(h.by)
 		h.inode.claimPages(ctx)
 		races = h.inode.missed.readingPages(pageUse{in.Pid, int64(in.Offset), int64(in.Offset) + int64(in.Size)})
@@ -358,7 +379,13 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 // Write implements fuse.RawFileSystem.
 func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	if in.WriteFlags&fuse.WRITE_CACHE == 0 {
-		return f.write(cancel, in, data)
+		written, st := f.write(cancel, in, data)
+		if int(written) < len(data) && !f.guest && in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 {
+			if n := f.open(file.Ino(in.NodeId)); n != nil {
+				n.wroteAroundPages() // the kernel may keep the refused bytes in its pages, for other handles to read
+			}
+		}
+		return written, st
 	}
 	// These stores were acknowledged long ago, and the kernel sends them only once.
 	ino, by := file.Ino(in.NodeId), f.task.Load().id()
@@ -442,6 +469,9 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 
 // Flush implements fuse.RawFileSystem: a descriptor is closed, and what was written becomes visible on every node.
 func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
+	if in.Fh&writeBit == 0 && f.isStale(file.Ino(in.NodeId), in.Fh) {
+		return fuse.OK
+	}
 	h, st := f.closing(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
 		return st
@@ -473,16 +503,15 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 
 // Release implements fuse.RawFileSystem.
 func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
+	f.awaitTasks()
 	f.mu.Lock()
 	h := f.handles[in.Fh]
 	delete(f.handles, in.Fh)
-	if h != nil && h.fragile {
-		_ = h.task.countFragile(-1) // a mark too many is safe
-	}
 	f.mu.Unlock()
 	if h == nil {
 		return
 	}
+	h.forget()
 	defer f.losses.unmarkMappable(h.mappable)
 	n := h.inode
 	ctx, stop := f.finishing(h.by, &in.InHeader)

@@ -14,12 +14,14 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/handover"
 )
 
 const (
 	// In a header's Opcode, from linux/fuse.h.
 	opLookup  = 1
 	opGetAttr = 3
+	opFsync   = 20
 
 	flushAfter   = 2 * time.Second        // how long written data stays on this node only
 	flushLook    = 500 * time.Millisecond // how often that is looked for
@@ -49,6 +51,8 @@ type Config struct {
 	SpillDir string
 	// Shim is the command of dc-shim. It is needed if a keeper holds the mount: see package selfcall.
 	Shim []string
+	// Inherited is what the previous daemon has left at a planned restart. Optional.
+	Inherited *handover.State
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
@@ -70,7 +74,13 @@ type FS struct {
 	dirs    map[uint64]*dirHandle
 
 	reviving  sync.Mutex
-	inherited map[uint64]uint32 // see Guest
+	inherited map[uint64]uint32 // see Guest; under reviving
+
+	// Set before the first request.
+	attached, takenOver bool // the latter if an earlier daemon has served the connection
+	stale               map[file.Ino]staleFile
+
+	binding atomic.Pointer[chan struct{}] // see awaitTasks
 }
 
 // shared is what all connections of a node have in common.
@@ -98,9 +108,16 @@ type shared struct {
 	stopping   atomic.Bool // see PrepareUnmount
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64
-	failed     atomic.Int64 // when an operation last got no answer, Unix nanoseconds; 0 once one did
+	failed     atomic.Int64    // when an operation last got no answer, Unix nanoseconds; 0 once one did
+	life       context.Context // ended by stop
 	stop       context.CancelFunc
 	done       sync.WaitGroup
+
+	first        uint64            // handles with lower sequence numbers are those of earlier daemons
+	records      *handover.Section // see KeepRecords
+	restarting   atomic.Bool       // see PrepareRestart
+	suspended    atomic.Bool       // the node's own mount is not served any more
+	tasksAdopted chan struct{}
 
 	mu     sync.Mutex
 	inodes map[file.Ino]*inode
@@ -124,6 +141,7 @@ func New(cfg Config) *FS {
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
+	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
 	f.started = time.Now()
@@ -143,13 +161,15 @@ func New(cfg Config) *FS {
 	return f
 }
 
-// Close publishes what has been written, as far as ctx allows, and ends the background work. The mount must be gone by then.
+// Close publishes what has been written, as far as ctx allows, and ends the background work. The mount must be gone or suspended by then.
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
 	f.kernels.Remove(f.kernel)
 	defer f.blocks.close()
-	f.losses.dismissUnmapped()
+	if !f.restarting.Load() { // otherwise a file can still be mapped and changed
+		f.losses.dismissUnmapped()
+	}
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
 
@@ -223,6 +243,7 @@ func (f *FS) reportOpens(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+			f.recordOpen()
 			f.report(ctx)
 			f.losses.sweep(ctx, f.cfg.Service)
 		}
@@ -263,6 +284,7 @@ func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Dura
 }
 
 func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
+	f.awaitTasks()
 	if f.keeps.Load() {
 		f.kernel.Heard(h)
 		ctx = f.kernel.WithOrigin(ctx)
@@ -309,10 +331,11 @@ func (f *FS) open(ino file.Ino) *inode {
 	return f.inodes[ino]
 }
 
-// still tells that ino changes only in ways that leases tell of: nobody writes or locks it here.
+// still tells that ino changes only in ways that leases tell of: nobody writes or locks it here. Nor must a stale
+// handle read it from the kernel's cache.
 func (f *FS) still(ino file.Ino) bool {
 	n := f.open(ino)
-	return n == nil || !n.stirred.Load()
+	return (n == nil || !n.stirred.Load()) && f.stale[ino].Below == 0
 }
 
 // saw corrects an attribute just heard by what this node knows better, and lets the inode's state know.

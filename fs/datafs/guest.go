@@ -21,6 +21,9 @@ const (
 	syncBit  = 1 << 60
 )
 
+// sequenceOf gives the part of a handle's number that grows with each open.
+func sequenceOf(fh uint64) uint64 { return (fh &^ (flagsBit | readBit | syncBit)) >> 1 }
+
 func handleBits(flags uint32) uint64 {
 	if flags&unix.O_ACCMODE == unix.O_RDONLY {
 		return 0
@@ -37,6 +40,8 @@ func handleBits(flags uint32) uint64 {
 
 // earlierFlags gives the flags of a handle that an earlier daemon gave out, unless what it wrote may be lost.
 func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
+	f.reviving.Lock()
+	defer f.reviving.Unlock()
 	if flags, safe = f.inherited[fh]; safe || fh&writeBit == 0 {
 		return flags, true
 	}
@@ -47,7 +52,7 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 		flags |= unix.O_DSYNC
 	}
 	t := f.task.Load()
-	return flags, fh&flagsBit != 0 && t != nil && t.survivor
+	return flags, fh&flagsBit != 0 && (!f.guest || t != nil && t.survivor)
 }
 
 // Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
@@ -68,7 +73,8 @@ func (s *shared) view(door *synth.Door, guest bool) *FS {
 	return f
 }
 
-// leave gives the flags of those handles for writing of which nothing is lost.
+// leave takes the place of Suspend in a daemon without a keeper. It gives the flags of those handles for writing of
+// which nothing is lost.
 func (f *FS) leave() map[uint64]uint32 {
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
@@ -79,7 +85,7 @@ func (f *FS) leave() map[uint64]uint32 {
 	safe := true
 	for fh, h := range f.handles {
 		ctx, _ := h.inode.asUser(ctx)
-		h.fragile = false // the next daemon must learn of it
+		h.holder.Store(nil) // the next daemon must learn of it
 		if h.writable && h.told(ctx, h.inode.handOver(ctx)) != nil {
 			safe = false
 		} else if h.writable && h.condition() == f.fence {
@@ -98,52 +104,81 @@ func (f *FS) leave() map[uint64]uint32 {
 	return left
 }
 
-// opened finds the handle of a file, as closing does. A task whose handle is gone for good is ended.
+// opened finds the handle of a file, as closing does, and has it ready for use. A task whose handle is gone for good
+// is ended.
 func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	h, st := f.closing(in, node, fh)
+	if h != nil && h.inode.unloaded.Load() {
+		ctx, stop := f.context(nil, in, dc.OpTimeout)
+		defer stop()
+		if st = f.status(ctx, h.load()); st != fuse.OK {
+			h = nil
+		}
+	}
 	if st == staleStatus {
-		f.LoseDescriptor()
+		f.taskOf(in.Pid).end(lostDescriptor)
 	}
 	return h, st
 }
 
-// closing finds the handle of a file. One that an earlier daemon gave out is opened again, unless what it wrote may be
-// lost, which ends the task.
+// closing finds the handle of a file. One that an earlier daemon gave out and did not describe is opened again, unless
+// it has lost something.
 func (f *FS) closing(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	if h := f.handle(fh); h != nil {
 		return h, fuse.OK
 	}
-	if !f.guest {
+	if !f.guest && !f.takenOver {
 		return nil, fuse.EBADF
+	}
+	ctx, stop := f.context(nil, in, dc.OpTimeout)
+	defer stop()
+	h, err := f.revive(ctx, in, file.Ino(node), fh)
+	if err != nil {
+		return nil, f.status(ctx, err)
+	}
+	return h, fuse.OK
+}
+
+func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uint64) (*handle, error) {
+	if f.isStale(ino, fh) {
+		return nil, f.stale[ino].refusal(ino)
+	}
+	flags, safe := f.earlierFlags(fh)
+	if !safe {
+		f.task.Load().end(lostUnknown)
+		return nil, dc.Errorf(dc.Stale, "write", ino.String(),
+			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again")
+	}
+	by, err := f.newOpener(ctx, in, file.Access{Ino: ino, Want: file.AsOpen | file.Rights(access(flags))})
+	if err != nil {
+		return nil, err
+	}
+	if !f.guest {
+		if err := f.checkCommitted(ctx, ino); err != nil {
+			return nil, err
+		}
+	}
+	c, err := f.cfg.Service.Open(ctx, ino, 0)
+	if err != nil {
+		return nil, err
 	}
 	f.reviving.Lock()
 	defer f.reviving.Unlock()
 	if h := f.handle(fh); h != nil {
-		return h, fuse.OK
-	}
-	ctx, stop := f.context(nil, in, dc.OpTimeout)
-	defer stop()
-	flags, safe := f.earlierFlags(fh)
-	if !safe {
-		f.task.Load().end(lostUnknown)
-		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(),
-			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again"))
-	}
-	by, err := f.newOpener(ctx, in, file.Access{Ino: file.Ino(node), Want: file.AsOpen | file.Rights(access(flags))})
-	if err != nil {
-		return nil, f.status(ctx, err)
-	}
-	c, err := f.cfg.Service.Open(ctx, file.Ino(node), 0)
-	if err != nil {
-		return nil, f.status(ctx, err)
+		f.cfg.Service.Closed(ino)
+		return h, nil
 	}
 	delete(f.inherited, fh)
-	h := f.newHandle(by, flags|unix.O_DIRECT, &c)
+	if !f.guest && flags&unix.O_ACCMODE == unix.O_RDWR { // there was no room for its record
+		n := f.acquire(&c)
+		defer f.release(n)
+		n.inheritPages(0)
+	} else {
+		flags |= unix.O_DIRECT
+	}
+	h := f.newHandle(fh, by, flags, &c)
 	if h.claims != 0 {
 		h.inode.use(h, true) // tendClaims gets them back
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.handles[fh] = h
-	return h, fuse.OK
+	return h, nil
 }

@@ -46,6 +46,7 @@ type inode struct {
 
 	inodeClaims
 	inodeWriters
+	inodeRestart
 
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
@@ -103,6 +104,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), dropTurn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
+		n.loading = make(chan struct{}, 1)
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
 		f.inodes[n.ino] = n
@@ -126,6 +128,7 @@ func (f *FS) release(n *inode) (last bool) {
 		return false
 	}
 	n.forgetTwins(func(*FS, uint64) bool { return true })
+	n.forgetPagesRecord()
 	f.quotas.setTrashed(n, false)
 	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout

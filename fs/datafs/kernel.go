@@ -15,6 +15,10 @@ import (
 // that one of them has not stopped cleanly.
 func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherited, crashed bool) {
 	f.mapsDirect.Store(settings.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
+	if f.attached, f.takenOver = true, inherited; !f.guest && !inherited {
+		f.records.Clear()
+		f.losses.loseMount()
+	}
 	f.kernels.Add(f.kernel)
 	if f.kernel.Attach(settings, notify, f.started, inherited, crashed) {
 		f.keeps.Store(true)

@@ -88,6 +88,9 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	if err := h.tieForLock(in.Pid); err != nil {
+		return f.status(ctx, err)
+	}
 	l, n := lockOf(in), h.inode
 	h.locker.Note(in)
 	n.stir()
@@ -180,6 +183,7 @@ func (h *handle) guard(ctx context.Context) (context.Context, error) {
 	ctx, err := h.checkLocks(ctx)
 	if err != nil {
 		h.task.end(lostLocks)
+		h.holder.Load().end(lostLocks)
 	}
 	return ctx, err
 }

@@ -15,6 +15,7 @@ import (
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dc/work"
 )
@@ -26,6 +27,8 @@ const (
 	markDirty               // the inode Value has buffered writes
 	markDropped             // it had writes that were dropped, and no fsync has said so
 	markMappable            // it is open for reading and writing on the node's own mount
+	markTied                // a handle of it on that mount has been locked or fenced; it names no task
+	markStale               // see staleFile: Job is Below, and Flags is Cause
 )
 
 const flagUnnoticed = 1 // of markDropped: see fileLoss.unnoticed
@@ -35,7 +38,10 @@ const (
 	sweepFrom    = 1024           // files with losses, from which those that were removed are looked for
 )
 
-var errDaemonEnded = errors.New("the node's daemon ended before it had stored them")
+var (
+	errDaemonEnded = errors.New("the node's daemon ended before it had stored them")
+	errEarlierLoss = errors.New("that was under an earlier daemon, whose log says why")
+)
 
 // An attemptID names an attempt of a task. The zero value stands for all programs outside tasks.
 type attemptID struct {
@@ -56,6 +62,8 @@ func (id attemptID) mark(kind uint16, value uint64) marks.Mark {
 	return marks.Mark{Kind: kind, Job: id.job, Task: id.index, Attempt: id.number, Value: value}
 }
 
+func attemptOf(m marks.Mark) attemptID { return attemptID{taskID{m.Job, m.Task}, m.Attempt} }
+
 // losses is what this node knows of acknowledged writes that were dropped (docs/design/losses.md). It outlives open
 // files, and through its table the daemon. Its lock comes after inode.mu and task.mu.
 type losses struct {
@@ -74,6 +82,7 @@ type losses struct {
 	earlier  map[attemptID]earlierTask // served by an earlier daemon, and not by this one yet
 	endings  map[taskID]ending         // the last attempt of each task that was ended for a loss
 	mappable map[marks.Slot]*mappableFile
+	ofMount  map[marks.Slot]marks.Mark // of earlier daemons, until it is known whether their mount has lasted
 }
 
 // A fileLoss is writes of one writer to one file that were dropped.
@@ -125,31 +134,44 @@ func (f *FS) Recover(path string, kill func(*work.Attempt)) (io.Closer, error) {
 	}
 	f.losses.kill = kill
 	f.losses.table.Store(table)
+	saved, planned := handover.Take[savedLosses](f.cfg.Inherited, lossesHandover)
+	f.losses.ofMount = map[marks.Slot]marks.Mark{}
 	for slot, m := range left {
-		f.losses.recover(slot, m)
+		f.losses.recover(slot, m, f.first, planned)
+	}
+	if planned {
+		f.losses.resume(saved)
+		f.done.Go(f.settleTasks)
+	}
+	if f.attached {
+		f.losses.loseMount()
 	}
 	return table, nil
 }
 
-func (l *losses) recover(slot marks.Slot, m marks.Mark) {
-	id, ino := attemptID{taskID{m.Job, m.Task}, m.Attempt}, file.Ino(m.Value)
+// recover takes in one mark. first is shared.first, and planned says that the previous daemon has left its open files.
+func (l *losses) recover(slot marks.Slot, m marks.Mark, first uint64, planned bool) {
+	id, ino := attemptOf(m), file.Ino(m.Value)
 	at := time.Duration(m.Seconds) * time.Second
 	switch {
 	case at != 0 && leaseclock.Now()-at > keepTasksFor:
-	case m.Kind == markMappable:
-		l.add(ino, fileLoss{by: id, cause: errMappingCut})
+	case m.Kind == markMappable, m.Kind == markTied, m.Kind == markStale:
+		l.ofMount[slot] = m
+		return
 	case m.Kind == markDirty:
 		l.log.Error("written data was lost when the previous daemon ended", "inode", m.Value, "job", m.Job)
 		l.add(ino, fileLoss{by: id, cause: errDaemonEnded})
 		l.noteEnding(id, lostByCrash, leaseclock.Now())
+		l.ofMount[slot] = staleFile{Below: first, Cause: staleWrites}.mark(ino)
+		_, _ = l.table.Load().Put(slot, l.ofMount[slot]) // or the next daemon finds the loss again
+		return
 	case m.Kind == markDropped:
-		cause := errors.New("that was under an earlier daemon, whose log says why")
-		l.add(ino, fileLoss{by: id, cause: cause, unnoticed: m.Flags&flagUnnoticed != 0})
+		l.add(ino, fileLoss{by: id, cause: errEarlierLoss, unnoticed: m.Flags&flagUnnoticed != 0})
 	case m.Kind == markEnded:
 		l.noteEnding(id, reasons[m.Value%uint64(len(reasons))], at)
 	case m.Kind == markTask && m.Flags&(flagDeferred|flagUnsafe) != 0:
 		l.noteEnding(id, lostByCrash, leaseclock.Now())
-	case m.Kind == markTask && m.Flags&flagFragile != 0:
+	case m.Kind == markTask && m.Flags&flagFragile != 0 && (!planned || m.Flags&flagParked != 0):
 		l.noteEnding(id, lostDescriptor, leaseclock.Now())
 	case m.Kind == markTask:
 		if at == 0 {

@@ -10,6 +10,7 @@ import (
 
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 )
 
 // Stores to a mapping of the node's own mount stay in the kernel, and are lost with the mount. The kernel does not tell
@@ -22,6 +23,17 @@ var errMappingCut = errors.New("the file may have been mapped for writing when t
 type mappableFile struct {
 	ino      file.Ino
 	unmapped bool // as of PrepareUnmount
+}
+
+// loseMount is called when the mount of earlier daemons is known to have ended.
+func (l *losses) loseMount() {
+	for slot, m := range l.takeMountMarks() {
+		if m.Kind == markMappable {
+			l.add(file.Ino(m.Value), fileLoss{by: attemptOf(m), cause: errMappingCut})
+			l.noteEnding(attemptOf(m), lostDescriptor, leaseclock.Now())
+		}
+		l.table.Load().Remove(slot)
+	}
 }
 
 func (l *losses) markMappable(ino file.Ino, by attemptID) marks.Slot {
@@ -56,7 +68,9 @@ func (l *losses) unmarkMappableLocked(slot marks.Slot) {
 // PrepareUnmount notes which open files are not mapped, so that their next fsync need not fail. It ends the
 // waits for copies.
 func (f *FS) PrepareUnmount() {
-	f.stopping.Store(true)
+	if f.stopping.Store(true); f.restarting.Load() {
+		return
+	}
 	f.losses.eachUnmapped(func(_ marks.Slot, m *mappableFile) { m.unmapped = true })
 }
 

@@ -21,9 +21,11 @@ type twins struct {
 	pages map[pageKey]*twin
 	sums  pageSums // of pages for whose twins there was no room
 	fills uint64   // counts pages that were read or written
+
+	inherited *inheritedPages // nil once they are known to be right, or have been dropped
 }
 
-func (t *twins) emptyLocked() bool { return len(t.pages)+len(t.sums) == 0 }
+func (t *twins) emptyLocked() bool { return len(t.pages)+len(t.sums) == 0 && t.inherited == nil }
 
 // pageKey names a page in the cache of one mount.
 type pageKey struct {
@@ -173,6 +175,9 @@ func (n *inode) forgetTwins(selected func(view *FS, filled uint64) bool) {
 
 // dropPages has the kernel of the node's own mount write back the file's dirty pages, and drop all of them.
 func (n *inode) dropPages(ctx context.Context) error {
+	if n.fs.suspended.Load() {
+		return dc.Errorf(dc.Unavailable, "", n.ino.String(), "the mount is left to the next daemon")
+	}
 	n.twins.mu.Lock()
 	fills := n.twins.fills
 	n.twins.mu.Unlock()
@@ -181,6 +186,9 @@ func (n *inode) dropPages(ctx context.Context) error {
 		return err
 	}
 	n.missed.covered(missed)
+	n.twins.mu.Lock()
+	n.twins.inherited = nil
+	n.twins.mu.Unlock()
 	n.forgetTwins(func(view *FS, filled uint64) bool { return !view.guest && filled <= fills })
 	return nil
 }
@@ -211,9 +219,13 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 	for page, part := range pagesOf(off, p) {
 		to, tw := merged[part.off-off:], t.pages[pageKey{view, page}]
 		if tw == nil {
-			if !mergeBySum(to[:len(part.data)], part.data, t.sums.get(pageKey{view, page})) {
+			sum := t.sums.get(pageKey{view, page})
+			if sum == 0 && !view.guest && t.inherited.mayLack(part) {
+				sum = unknownSum
+			}
+			if !mergeBySum(to[:len(part.data)], part.data, sum) {
 				conflict = dc.Errorf(dc.Conflict, "write", n.ino.String(),
-					"another writer has changed the mapped page at %d, and this node had no room for the copy "+
+					"another writer may have changed the mapped page at %d, and this node lacks the copy "+
 						"that tells whose bytes are whose; lock what several writers change", page)
 			}
 			continue

@@ -124,8 +124,21 @@ func (n *inode) dropAfterRace(ctx context.Context, w pageUse) {
 func (n *inode) wroteAroundPages() {
 	if n.paging.Load() || n.mappable.Load() {
 		n.missed.mu.Lock()
-		defer n.missed.mu.Unlock()
 		n.missed.count++
+		n.missed.mu.Unlock()
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.recordPagesLocked()
+	}
+}
+
+// truncatedPages is called when a connection has changed the file's size, which its kernel applies to its pages too.
+func (n *inode) truncatedPages(view *FS, version uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !view.guest && version == n.paged+1 && !n.bypassed.Load() {
+		n.paged++
+		n.recordPagesLocked()
 	}
 }
 
@@ -155,6 +168,7 @@ func (n *inode) catchUp(ctx context.Context) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.paged = max(n.paged, version)
+	n.recordPagesLocked()
 	return nil
 }
 

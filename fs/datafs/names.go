@@ -182,6 +182,7 @@ func (f *FS) lostName(gone file.Ino) {
 		n.mu.Lock()
 		n.nameless = true
 		n.mu.Unlock()
+		f.recordOpenOf(n)
 	} else {
 		f.losses.forget(gone)
 	}

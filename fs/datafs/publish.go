@@ -250,6 +250,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.trackOwnLocked(attr)
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
+		n.recordPagesLocked()
 	}
 	if attr.Version >= n.last.Version {
 		n.last = attr

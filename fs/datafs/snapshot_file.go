@@ -42,6 +42,7 @@ func (s *snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.files[out.Fh] = h
+		s.recordLocked(out.Fh, in.NodeId, n, h)
 		return nil
 	})
 }
@@ -50,6 +51,7 @@ func (s *snapshotFS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.files, in.Fh)
+	s.fs.ownRecords().Remove(in.Fh)
 }
 
 // onHandle serves a request on an open file.
@@ -64,8 +66,12 @@ func (s *snapshotFS) onHandle(
 	}
 	ctx, stop, err := s.fs.beginOn(h.by, cancel, in)
 	defer stop()
+	ctx = file.WithSnapshot(ctx, h.snapshot)
+	if err == nil && h.page.Load() == nil { // an earlier daemon has opened it
+		_, err = h.contentAt(ctx, 0)
+	}
 	if err == nil {
-		err = do(file.WithSnapshot(ctx, h.snapshot), h)
+		err = do(ctx, h)
 	}
 	return s.fs.status(ctx, err)
 }

@@ -37,6 +37,7 @@ const (
 	flagFragile              // see task.countFragile
 	flagSurvivor             // see task.survivor
 	flagUnknown              // see task.unknown
+	flagHost                 // see task.host
 )
 
 // A task is one attempt. A nil task stands for all programs outside tasks.
@@ -45,6 +46,7 @@ type task struct {
 	attempt   attemptID
 	restarted time.Duration // see file.Author
 	service   bool          // it is started again whenever it ends
+	host      bool          // it has no sandbox
 	survivor  bool          // a daemon has crashed under it, and its descriptors had nothing to lose
 	unknown   bool          // a daemon has crashed under it that kept no marks
 
@@ -59,12 +61,13 @@ type task struct {
 	deferred, fragile int
 	flags             uint16 // flagParked and flagUnsafe
 	gone              bool
+	carried           bool // fragile counts one for the descriptors that are being resumed
 }
 
 var _ file.Author = (*task)(nil)
 
-func (l *losses) begin(id attemptID, service, adopted, handedOver bool) *task {
-	t := &task{losses: l, attempt: id, service: service}
+func (l *losses) begin(id attemptID, service, host, adopted, handedOver bool) *task {
+	t := &task{losses: l, attempt: id, service: service, host: host}
 	l.mu.Lock()
 	was, marked := l.earlier[id]
 	delete(l.earlier, id)
@@ -80,7 +83,15 @@ func (l *losses) begin(id attemptID, service, adopted, handedOver bool) *task {
 		t.unknown = was.mark.Flags&flagUnknown != 0 || !handedOver && !crashed
 		t.survivor = !t.unknown && (crashed || was.mark.Flags&flagSurvivor != 0)
 	}
-	_ = t.update(func() {}) // without the mark, the next daemon assumes the worst
+	fragile := adopted && was.mark.Flags&flagFragile != 0
+	_ = t.update(func() { // without the mark, the next daemon assumes the worst
+		if t.carried = fragile; fragile {
+			t.fragile++
+		}
+	})
+	if fragile && !handedOver {
+		t.end(lostDescriptor)
+	}
 	return t
 }
 
@@ -98,7 +109,7 @@ func (t *task) update(change func()) (err error) {
 	}
 	m := t.attempt.mark(markTask, uint64(t.restarted))
 	m.Flags = t.flags | flagIf(t.deferred > 0, flagDeferred) | flagIf(t.fragile > 0 && !t.gone, flagFragile) |
-		flagIf(t.survivor, flagSurvivor) | flagIf(t.unknown, flagUnknown)
+		flagIf(t.survivor, flagSurvivor) | flagIf(t.unknown, flagUnknown) | flagIf(t.host, flagHost)
 	t.slot, err = t.losses.table.Load().Put(t.slot, m)
 	return err
 }
@@ -142,7 +153,7 @@ func (t *task) retire() {
 	t.replaced.Store(true)
 }
 
-// countFragile counts the descriptors that no other daemon could serve, and whose loss the task might not notice.
+// countFragile counts the descriptors that no daemon could serve after a crash, and whose loss the task might not notice.
 func (t *task) countFragile(change int) error {
 	if t == nil {
 		return nil

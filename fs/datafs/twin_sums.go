@@ -3,7 +3,8 @@ package datafs
 import (
 	"bytes"
 	"context"
-	"hash/maphash"
+
+	"github.com/cespare/xxhash/v2"
 )
 
 // pageSums has checksums of pages in the place of twins. One cannot tell which bytes were stored to its page, but it
@@ -18,10 +19,11 @@ type sumRun struct {
 
 const runPages = 512
 
-var sumSeed = maphash.MakeSeed()
+// unknownSum is that of no page.
+const unknownSum = 1
 
-// sumOf takes the beginning of a page, whose rest is zeros.
-func sumOf(page []byte) uint64 { return max(maphash.Bytes(sumSeed, bytes.TrimRight(page, "\x00")), 1) }
+// sumOf takes the beginning of a page, whose rest is zeros. The next daemon must get the same result.
+func sumOf(page []byte) uint64 { return max(xxhash.Sum64(bytes.TrimRight(page, "\x00")), unknownSum+1) }
 
 // runOf returns the key of a page's run, and its place in that.
 func runOf(k pageKey) (pageKey, int64) {
@@ -41,6 +43,10 @@ func (t *twins) noteSumLocked(k pageKey, part run, wanted bool) {
 	if part.off != k.off || !wanted && t.sums.get(k) == 0 {
 		return
 	}
+	t.setSumLocked(k, sumOf(part.data))
+}
+
+func (t *twins) setSumLocked(k pageKey, sum uint64) {
 	first, i := runOf(k)
 	if t.sums == nil {
 		t.sums = pageSums{}
@@ -49,7 +55,7 @@ func (t *twins) noteSumLocked(k pageKey, part run, wanted bool) {
 		t.sums[first] = &sumRun{}
 	}
 	t.fills++
-	t.sums[first].sums[i], t.sums[first].filled = sumOf(part.data), t.fills
+	t.sums[first].sums[i], t.sums[first].filled = sum, t.fills
 }
 
 // forgetRange forgets the checksums of a mount's pages that meet [from, to).

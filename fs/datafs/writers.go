@@ -127,13 +127,15 @@ func (h *handle) fsync(ctx context.Context, cancel <-chan struct{}, in *fuse.InH
 	err := n.sync(ctx)
 	if err == nil || dc.KindOf(err) == dc.Stale {
 		wait := copyWait{inode: n, door: h.view.door, interrupt: cancel, request: in}
-		err = cmp.Or(wait.run(ctx), err)
+		if err = cmp.Or(wait.run(ctx), err); err == errRestarting {
+			return err
+		}
 	}
 	err = h.told(ctx, err)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	cause := n.fs.losses.report(h)
-	if h.drops != n.drops {
+	cause := cmp.Or(n.fs.losses.report(h), h.dropped)
+	if h.dropped = nil; h.drops != n.drops {
 		h.drops, cause = n.drops, n.lastDrop
 	}
 	if cause != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
+	"sync"
 
 	"missingos/fs"
 	"missingos/fs/datafs"
@@ -65,6 +66,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		cfg.Store = store
 	}
 	b.data = client.NewData(env.Client, cfg)
+	b.data.Resume(env.Inherited)
 	blocks := data.NewBlocks(store)
 	blocks.SetPeers(b.data)
 	b.store, b.blocks = store, blocks
@@ -78,7 +80,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker, Format013: new(env.Format013), SpillDir: env.Dir,
-		Shim: b.core.Keeper,
+		Shim: b.core.Keeper, Inherited: env.Inherited,
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	if err != nil {
@@ -99,8 +101,19 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		},
 		Kinds: []replica.Kind{service.Kind()}, Guard: service.Guard(),
 		Admin: maintain.NewAdmin(local), Store: local, Founded: local.StartPlanner,
+		PrepareRestart: func(ctx context.Context) error {
+			var pages sync.WaitGroup
+			defer pages.Wait()
+			pages.Go(func() { files.PrepareRestart(ctx) })
+			return b.data.PrepareRestart(ctx)
+		},
 		Close: func(ctx context.Context) error {
 			defer b.data.Close()
+			if next := env.Handover(); next != nil {
+				// The last changes are committed under the locks. Those are saved even if that has used up ctx.
+				err := errors.Join(files.Close(ctx), cache.Stop(ctx))
+				return errors.Join(err, files.SaveLosses(next), b.data.Suspend(ctx, next))
+			}
 			if env.Ending() != tree.Aborting {
 				return errors.Join(files.Close(ctx), cache.Stop(ctx))
 			}

@@ -142,6 +142,7 @@ func (b *set) tasksTree() tree.Tree {
 			},
 			Start: func() error {
 				running = b.startAgent(env)
+				b.dataFS.TasksAdopted()
 				leases.Serve(running)
 				return nil
 			},

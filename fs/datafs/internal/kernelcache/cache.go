@@ -50,7 +50,7 @@ type Cache struct {
 	leases Leases
 	// Set before the first request.
 	limit     int       // of inodes; the listings may have twice as many names
-	inherited bool      // an earlier daemon has served the connection
+	inherited bool      // an earlier daemon has served the connection, and its open directories are not known
 	crashed   bool      // and one of those has not stopped cleanly
 	openAt    time.Time // when the names that they let the kernel keep have expired
 
@@ -61,9 +61,10 @@ type Cache struct {
 	inodes  map[file.Ino]*keptInode
 	answers map[uint32]answer // by thread, the last, unless the kernel is known to have taken it in
 	swept   time.Time
-	queue   []file.Ino      // whose attributes are being taken back
-	drops   []chan struct{} // of listings, see dropLocked
-	listed  int             // names in all listings
+	queue   []file.Ino       // whose attributes are being taken back
+	drops   []chan struct{}  // of listings, see dropLocked
+	resumed map[file.Ino]int // handles of earlier daemons that may use the pages of a directory
+	listed  int              // names in all listings
 }
 
 // A keptInode is an inode that the kernel was told of lately.

@@ -47,7 +47,7 @@ func (k *Cache) tryListing(a file.Attr) (_ *Listing, names []string, dropping bo
 	defer k.mu.Unlock()
 	d, now := k.inodes[a.Ino], time.Now()
 	leased, left := k.leases.Leased(a.Ino)
-	if k.inherited || !d.mayDiscard(a, now) || leased != a || left < KeptMost {
+	if k.inherited || k.resumed[a.Ino] > 0 || !d.mayDiscard(a, now) || leased != a || left < KeptMost {
 		return nil, nil, false
 	}
 	l := k.compareListingLocked(d, a)
@@ -62,6 +62,27 @@ func (k *Cache) tryListing(a file.Attr) (_ *Listing, names []string, dropping bo
 	l.leased, l.dropped = now.Add(left), nil
 	l.expiry = time.AfterFunc(KeptFor, func() { k.withdraw(func(time.Time) { k.endListingLocked(d) }) })
 	return l, slices.Clip(l.names), false
+}
+
+// KnowsHandles tells whether all handles are known that may use the pages of a directory.
+func (k *Cache) KnowsHandles() bool { return !k.inherited }
+
+// ResumeHandles counts those that earlier daemons have given out, by directory. It follows Attach.
+func (k *Cache) ResumeHandles(counts map[file.Ino]int) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.inherited, k.resumed = false, counts
+}
+
+// CloseResumed is called when one of them is released.
+func (k *Cache) CloseResumed(dir file.Ino) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.resumed[dir] > 1 {
+		k.resumed[dir]--
+	} else {
+		delete(k.resumed, dir)
+	}
 }
 
 // CompleteListing tells whether the kernel may keep the names that l's handle has read up to the end.

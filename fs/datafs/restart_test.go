@@ -1,0 +1,400 @@
+package datafs_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/work"
+)
+
+// These tests are not parallel: a forked process closes descriptors, which blocks while no daemon runs.
+
+func wantRead(t *testing.T, fd int, want string) {
+	t.Helper()
+	if got, want := content(fd), fmt.Sprintf("%d bytes, %q", len(want), want); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// readNames reads once from a directory, into a buffer of some size.
+func readNames(t *testing.T, dir, size int) []string {
+	t.Helper()
+	buf := make([]byte, size)
+	n, err := unix.ReadDirent(dir, buf)
+	check(t, err)
+	_, _, names := unix.ParseDirent(buf[:n], -1, nil)
+	return names
+}
+
+func TestOpenFilesOutliveRestarts(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		check(t, os.Mkdir(n.other+"/d", 0o755))
+		for _, name := range []string{"b", "c", "d"} {
+			write(t, n.other+"/d/"+name, "old")
+		}
+		write(t, n.other+"/d/.dc/ctl", "snapshot s\n")
+		log := open(t, data+"/log", unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
+		table := open(t, data+"/table", unix.O_CREAT|unix.O_RDWR, 0o644)
+		nameless := open(t, data, unix.O_TMPFILE|unix.O_RDWR, 0o644)
+		reader, dir := open(t, data+"/d/b", unix.O_RDONLY, 0), open(t, data+"/d", unix.O_RDONLY, 0)
+		past := open(t, data+"/d/.dc/snapshots/s/b", unix.O_RDONLY, 0)
+		pastDir := open(t, data+"/d/.dc/snapshots/s", unix.O_RDONLY, 0)
+		check(t, errors.Join(pwrite(log, "1", 0), pwrite(table, "one", 0), pwrite(nameless, "kept", 0)))
+		wantRead(t, table, "one")
+		listed := readNames(t, dir, 3*24) // up to b
+
+		n.restart(t, func() {
+			wantContent(t, n.other+"/log", "1")
+			write(t, n.other+"/d/a", "")
+			write(t, n.other+"/d/b", "new")
+			write(t, n.other+"/table", "two")
+			n.changeLeader()
+		})
+		n.restart(t, nil)
+
+		syncAt(t, log, "2", 0)
+		wantContent(t, n.other+"/log", "12")
+		wantRead(t, table, "two")
+		syncAt(t, table, "T", 0)
+		wantContent(t, n.other+"/table", "Two")
+		wantRead(t, nameless, "kept")
+		wantRead(t, reader, "new")
+		wantRead(t, past, "old")
+		wantListing(t, strings.Join(append(listed, readNames(t, dir, 4096)...), " "), "b c d")
+		wantListing(t, strings.Join(readNames(t, pastDir, 4096), " "), "b c d")
+		check(t, unix.Fstatat(pastDir, "c", new(unix.Stat_t), 0))
+		n.wantLost(t, task, false)
+	})
+}
+
+func TestAFenceOutlivesARestartAndNotACrash(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		write(t, n.other+"/f", "...")
+		fd := open(t, data+"/f", unix.O_WRONLY, 0)
+		check(t, unix.Setxattr(data+"/f", "user.dc.fence", []byte("5@l"), 0))
+		n.restart(t, nil)
+		syncAt(t, fd, "old", 0)
+		syncAt(t, int(fenced(t, n.other+"/f", os.O_WRONLY, "7@l").Fd()), "new", 0)
+		wantStale(t, "a deposed writer", errors.Join(pwrite(fd, "bad", 0), unix.Fsync(fd)))
+		n.restart(t, nil)
+		wantStale(t, "its next write", pwrite(fd, "bad", 0))
+		n.wantLost(t, task, false)
+		n.crash(t, nil)
+		n.wantLost(t, task, true)
+		wantContent(t, n.other+"/f", "new")
+	})
+}
+
+func TestALossIsReportedAsIfThereWereNoRestart(t *testing.T) {
+	n := newRestartingNode(t)
+	write(t, n.other+"/f", "......")
+	writer, bystander := openOnce(t, n.data+"/f", unix.O_WRONLY), open(t, n.data+"/f", unix.O_RDONLY, 0)
+	check(t, pwrite(writer, "a", 0))
+	n.c.Deafen(2, true)
+	syncAt(t, open(t, n.other+"/f", unix.O_WRONLY, 0), "B", 0)
+	n.c.Deafen(2, false)
+	wantErr(t, unix.Close(writer), unix.ESTALE)
+	wantErr(t, syncPath(t, n.data+"/f"), unix.EIO)
+	n.restart(t, nil)
+	check(t, syncPath(t, n.data+"/f"))
+	wantErr(t, unix.Fsync(bystander), unix.EIO)
+	check(t, unix.Fsync(bystander))
+}
+
+func TestLostWritesMakeOldHandlesStale(t *testing.T) {
+	eachEnd(t, func(t *testing.T, n *restartingNode, end func(*testing.T, func())) {
+		write(t, n.other+"/f", "safe")
+		writer, reader := open(t, n.data+"/f", unix.O_RDWR, 0), open(t, n.data+"/f", unix.O_RDONLY, 0)
+		n.full.Store(true)
+		check(t, pwrite(writer, "lost", 0))
+		wantRead(t, writer, "lost")
+		end(t, nil)
+		fresh := open(t, n.data+"/f", unix.O_RDWR, 0)
+		wantErr(t, unix.Fsync(fresh), unix.EIO)
+		for range 2 {
+			wantRead(t, fresh, "safe")
+			for _, fd := range []int{writer, reader} {
+				_, err := unix.Pread(fd, make([]byte, 4), 0)
+				wantErr(t, err, unix.ESTALE)
+			}
+			wantErr(t, pwrite(writer, "more", 0), unix.ESTALE)
+			check(t, unix.Fsync(fresh))
+			end(t, nil)
+		}
+	})
+}
+
+func TestLocksOutliveARestart(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		fd := open(t, data+"/f", unix.O_CREAT|unix.O_RDWR, 0o644)
+		for range 20 { // which gets the delegation
+			check(t, errors.Join(unix.Flock(fd, unix.LOCK_UN), unix.Flock(fd, unix.LOCK_EX)))
+		}
+		check(t, errors.Join(lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 0, 1), lockRange(fd, unix.F_OFD_SETLK, unix.F_WRLCK, 1, 1)))
+		rival, free := open(t, n.other+"/f", unix.O_RDWR, 0), open(t, n.other+"/g", unix.O_CREAT|unix.O_RDWR, 0o644)
+		refused := func() {
+			t.Helper()
+			wantErr(t, unix.Flock(rival, unix.LOCK_EX|unix.LOCK_NB), unix.EAGAIN)
+			wantErr(t, lockRange(rival, unix.F_OFD_SETLK, unix.F_WRLCK, 0, 1), unix.EAGAIN)
+			wantErr(t, lockRange(rival, unix.F_OFD_SETLK, unix.F_WRLCK, 1, 1), unix.EAGAIN)
+		}
+		n.restart(t, func() {
+			refused()
+			n.changeLeader()
+			refused()
+			check(t, unix.Flock(free, unix.LOCK_EX|unix.LOCK_NB)) // the new leader does not wait for the node
+			n.c.Oversleep(2, 2*file.LockTTL)
+		})
+		syncAt(t, fd, "mine", 0)
+		refused()
+		check(t, errors.Join(unix.Flock(fd, unix.LOCK_UN), unix.Flock(rival, unix.LOCK_EX|unix.LOCK_NB)))
+		n.wantLost(t, task, false)
+		eventually(t, func() error { // the session has its ordinary time again
+			n.c.Oversleep(2, file.LockTTL)
+			if err := pwrite(fd, "late", 0); err != unix.ESTALE {
+				return fmt.Errorf("got %v, want ESTALE", err)
+			}
+			return nil
+		})
+		n.wantLost(t, task, true)
+	})
+}
+
+func TestAWaitForALockGoesOnOverARestart(t *testing.T) {
+	n := newRestartingNode(t)
+	holder := open(t, n.other+"/f", unix.O_CREAT|unix.O_RDWR, 0o644)
+	check(t, unix.Flock(holder, unix.LOCK_EX))
+	fd, locked := open(t, n.data+"/f", unix.O_RDWR, 0), make(chan error, 1)
+	go func() { locked <- flockPatiently(fd) }()
+	eventually(t, func() error {
+		if locks, err := n.c.Client(1).Locks(t.Context()); len(locks) != 2 {
+			return fmt.Errorf("%d locks, %v", len(locks), err)
+		}
+		return nil
+	})
+	n.restart(t, func() { check(t, unix.Flock(holder, unix.LOCK_UN)) })
+	check(t, <-locked)
+	wantErr(t, unix.Flock(holder, unix.LOCK_EX|unix.LOCK_NB), unix.EAGAIN)
+}
+
+// flockPatiently goes on after the signals of Go's runtime.
+func flockPatiently(fd int) (err error) {
+	for err = unix.EINTR; err == unix.EINTR; {
+		err = unix.Flock(fd, unix.LOCK_EX)
+	}
+	return err
+}
+
+func TestTheLockOfATaskThatIsNotResumedIsReleased(t *testing.T) {
+	n := newRestartingNode(t)
+	task := n.runTask(t)
+	fd := openOnce(t, task.data+"/f", unix.O_CREAT|unix.O_RDWR)
+	check(t, unix.Flock(fd, unix.LOCK_EX))
+	rival := open(t, n.other+"/f", unix.O_RDWR, 0)
+	n.restart(t, func() {
+		check(t, unix.Unmount(strings.TrimSuffix(task.data, "/data"), unix.MNT_FORCE|unix.MNT_DETACH))
+		_, n.tasks = unix.Close(fd), nil
+		wantErr(t, unix.Flock(rival, unix.LOCK_EX|unix.LOCK_NB), unix.EAGAIN)
+	})
+	check(t, flockPatiently(rival))
+	check(t, unix.Flock(rival, unix.LOCK_UN))
+	check(t, unix.Flock(open(t, n.data+"/f", unix.O_RDWR, 0), unix.LOCK_EX|unix.LOCK_NB))
+}
+
+func TestADaemonThatComesTooLateEndsTheHoldersOfLocks(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		write(t, n.other+"/f", "text")
+		fd := open(t, data+"/f", unix.O_RDONLY, 0)
+		check(t, unix.Flock(fd, unix.LOCK_EX))
+		n.restart(t, func() { n.c.Oversleep(2, dc.RestartHold) })
+		n.wantLost(t, task, true)
+		_, err := unix.Pread(fd, make([]byte, 4), 0)
+		wantErr(t, err, unix.ESTALE)
+	})
+}
+
+func TestARemovedFileIsKeptDuringARestart(t *testing.T) {
+	n := newRestartingNode(t, datatest.Grace(time.Millisecond))
+	write(t, n.other+"/f", "kept")
+	fd, ino := openOnce(t, n.data+"/f", unix.O_RDONLY), file.Ino(stat(t, n.other+"/f").Ino)
+	exists := func() error { _, err := n.c.Client(3).Content(t.Context(), ino, 0); return err }
+	n.holdSettled = true
+	n.restart(t, func() {
+		n.changeLeader()
+		check(t, os.Remove(n.other+"/f"))
+		for began := time.Now(); time.Since(began) < 4*time.Second; time.Sleep(50 * time.Millisecond) { // several sweeps
+			check(t, exists())
+		}
+	})
+	wantRead(t, fd, "kept")
+	n.settle()
+	check(t, unix.Close(fd))
+	eventually(t, func() error {
+		if err := exists(); !errors.Is(err, dc.Stale) {
+			return fmt.Errorf("got %v, want that it is purged", err)
+		}
+		return nil
+	})
+}
+
+func TestARunningProgramIsBusyAgain(t *testing.T) {
+	eachEnd(t, func(t *testing.T, n *restartingNode, end func(*testing.T, func())) {
+		path, err := exec.LookPath("sleep")
+		check(t, err)
+		program, err := os.ReadFile(path)
+		check(t, err)
+		check(t, os.WriteFile(n.other+"/sleep", program, 0o755))
+		cmd := exec.Command("sh", "-c", `exec "$0" 1000`, n.data+"/sleep") // this process must not wait for its mount
+		check(t, cmd.Start())
+		defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+		eventually(t, func() error {
+			if state, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid)); !strings.Contains(string(state), "(sleep) S") {
+				return fmt.Errorf("it does not run: %s", state)
+			}
+			return nil
+		})
+		end(t, nil)
+		eventually(t, func() error {
+			fd, err := unix.Open(n.other+"/sleep", unix.O_WRONLY|unix.O_CLOEXEC, 0)
+			if err != unix.ETXTBSY {
+				return errors.Join(errors.New("want ETXTBSY"), err, unix.Close(fd))
+			}
+			return nil
+		})
+	})
+}
+
+func wantAnswer(t *testing.T, got, want string) {
+	t.Helper()
+	if !strings.Contains(got, want) {
+		t.Errorf("the mapping process says %q, want %q", got, want)
+	}
+}
+
+func TestStoresToAMappingOutliveTheDaemon(t *testing.T) {
+	eachEnd(t, func(t *testing.T, n *restartingNode, end func(*testing.T, func())) {
+		page := strings.Repeat(".", os.Getpagesize()-2)
+		write(t, n.other+"/f", ".."+page+"..")
+		ask := child(t, storePath+"="+n.data+"/f")
+		ask("1 sync")
+		ask("0")
+		end(t, nil)
+		wantAnswer(t, ask("sync"), "<nil>")
+		wantContent(t, n.other+"/f", "SS"+page+"..")
+
+		ask("2")
+		end(t, func() { writeAt(t, n.other+"/f", "B", int64(len(page))+2) })
+		wantAnswer(t, ask("sync"), "<nil>")
+		check(t, syncPath(t, n.data+"/f"))
+		wantContent(t, n.other+"/f", "SSS"+page[1:]+"B.")
+	})
+}
+
+func writeAt(t *testing.T, path, text string, off int64) {
+	t.Helper()
+	fd := openOnce(t, path, unix.O_WRONLY)
+	check(t, errors.Join(pwrite(fd, text, off), unix.Close(fd)))
+}
+
+func TestAPageThatTwoNodesChangeDuringARestartIsMerged(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		write(t, n.other+"/f", "...")
+		ask := child(t, storePath+"="+data+"/f")
+		ask("0")
+		n.restart(t, func() { writeAt(t, n.other+"/f", "B", 1) })
+		wantAnswer(t, ask("2 sync"), "<nil>")
+		wantContent(t, n.other+"/f", "SBS")
+		n.wantLost(t, task, false)
+	})
+}
+
+func TestAPageThatTwoNodesChangeOverACrashIsReported(t *testing.T) {
+	n := newRestartingNode(t)
+	write(t, n.other+"/f", "...")
+	ask := child(t, storePath+"="+n.data+"/f")
+	ask("0")
+	n.crash(t, func() { writeAt(t, n.other+"/f", "B", 1) })
+	if answer := ask("sync"); strings.Contains(answer, "<nil>") {
+		t.Errorf("the mapping process says %q, want an error", answer)
+	}
+	wantContent(t, n.other+"/f", ".B.")
+	eventually(t, func() error { // the stale page is dropped
+		if answer := ask("sync"); !strings.Contains(answer, `".B"`) {
+			return errors.New(answer)
+		}
+		return nil
+	})
+}
+
+func TestWhatLostNothingGoesOnAfterACrash(t *testing.T) {
+	n := newRestartingNode(t)
+	n.runHostTask()
+	check(t, os.Mkdir(n.other+"/d", 0o755))
+	write(t, n.other+"/d/f", "old")
+	write(t, n.other+"/d/.dc/ctl", "snapshot s\n")
+	log := open(t, n.data+"/log", unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
+	table := open(t, n.data+"/table", unix.O_CREAT|unix.O_RDWR, 0o644)
+	reader, dir := open(t, n.data+"/d/f", unix.O_RDONLY, 0), open(t, n.data+"/d", unix.O_RDONLY, 0)
+	past := open(t, n.data+"/d/.dc/snapshots/s/f", unix.O_RDONLY, 0)
+	syncAt(t, log, "1", 0)
+	syncAt(t, table, "one", 0)
+	wantRead(t, table, "one")
+	n.crash(t, func() { write(t, n.other+"/table", "two") })
+	n.crash(t, nil)
+	syncAt(t, log, "2", 0)
+	wantContent(t, n.other+"/log", "12")
+	wantRead(t, table, "two")
+	syncAt(t, table, "T", 0)
+	wantRead(t, reader, "old")
+	wantRead(t, past, "old")
+	wantListing(t, strings.Join(readNames(t, dir, 4096), " "), "f")
+	n.wantLost(t, n.host, false)
+}
+
+func TestACrashMakesALockedFileStaleAndEndsItsHolder(t *testing.T) {
+	n := newRestartingNode(t)
+	n.runHostTask()
+	write(t, n.other+"/f", "text")
+	locked, beside := open(t, n.data+"/f", unix.O_RDONLY, 0), open(t, n.data+"/f", unix.O_RDWR, 0)
+	check(t, unix.Flock(locked, unix.LOCK_EX))
+	n.restart(t, nil)
+	n.wantLost(t, n.host, false)
+	n.crash(t, nil)
+	n.wantLost(t, n.host, true)
+	n.host = nil
+	for _, fd := range []int{locked, beside} {
+		_, err := unix.Pread(fd, make([]byte, 4), 0)
+		wantErr(t, err, unix.ESTALE)
+	}
+	causes, err := os.ReadFile(n.dir + "/.dc/errors")
+	if check(t, err); !strings.Contains(string(causes), "the file had a lock") {
+		t.Errorf("no cause in %q", causes)
+	}
+	check(t, syncPath(t, n.data+"/f"))
+}
+
+func TestATiedHostTaskIsEndedOnlyByACrash(t *testing.T) {
+	n := newRestartingNode(t)
+	if n.files.TieHostTask(1) != nil {
+		t.Error("a thread outside tasks was tied")
+	}
+	n.runHostTask()
+	n.files.TieHostTask(1)()
+	n.crash(t, nil)
+	n.files.TieHostTask(1)
+	n.holdSettled = true
+	n.restart(t, nil)
+	n.wantLost(t, n.host, false)
+	n.crash(t, nil) // before the new daemon has tied it again
+	n.wantLost(t, n.host, true)
+}

@@ -1,0 +1,328 @@
+package datafs
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
+)
+
+// A Resumer is a [Service] that continues the open files and locks of an earlier daemon. client.Data is one.
+type Resumer interface {
+	Opened(ino file.Ino)
+	ResumeLocks(l file.Lock) bool
+}
+
+// inodeRestart is an inode's part in restarts.
+type inodeRestart struct {
+	unloaded atomic.Bool   // an earlier daemon has opened it, and load has not succeeded
+	loading  chan struct{} // holds a token while load runs
+
+	// Under inode.mu.
+	uncommitted bool   // write-back may have lost changes of it with that daemon
+	ownMappable bool   // it has been opened for reading and writing on the node's own mount
+	recorded    uint64 // 1 + the version in its record; 0: it has none
+}
+
+// Resume comes after Attach and before the first request. state is what [FS.Suspend] has returned in the previous
+// daemon, or empty. Resume makes the handles without asking any other node. Their files are loaded in the background
+// or at their first use, and done is called when the background is done.
+func (f *FS) Resume(state json.RawMessage, done func()) {
+	var saved savedState
+	service, able := f.cfg.Service.(Resumer)
+	planned := able && json.Unmarshal(state, &saved) == nil
+	if !planned {
+		if saved = (savedState{}); able {
+			saved = f.recorded()
+		}
+	}
+	if !planned && len(state) > 0 && f.guest {
+		f.LoseDescriptor()
+	}
+	f.stale = saved.Stale
+	var replaced func()
+	if !f.guest {
+		replaced = f.resumeMarks(planned)
+	}
+	if saved.Flags != nil {
+		f.inherited = saved.Flags
+	}
+	handles := f.resumeFiles(service, &saved)
+	f.resumeDirs(service, &saved)
+	f.snapshots.resume(saved.Snapshots)
+	if !f.guest {
+		replaced()
+		f.expectTasks(handles)
+	}
+	if len(handles)+len(f.stale) == 0 {
+		done()
+		return
+	}
+	f.done.Go(func() {
+		defer done()
+		f.awaitTasks()
+		f.loadAll(handles)
+	})
+}
+
+// A resumedHandle is a handle with what it was made from.
+type resumedHandle struct {
+	*handle
+	saved *savedHandle
+}
+
+func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedHandle) {
+	for _, s := range saved.Handles {
+		for _, all := range s.Owners {
+			if !f.isStale(s.Ino, s.Number) && !service.ResumeLocks(all) {
+				f.makeStale(s.Ino, staleFile{f.first, staleLate})
+			}
+		}
+	}
+	files, inodes := map[file.Ino]savedFile{}, map[file.Ino]*inode{}
+	for _, s := range saved.Files {
+		files[s.Ino] = s
+		f.ownRecords().Remove(pagesRecord(s.Ino)) // addHandle writes it again
+	}
+	for i, s := range saved.Handles {
+		if f.isStale(s.Ino, s.Number) {
+			if f.ownRecords().Remove(s.Number); len(s.Owners) > 0 {
+				f.losses.end(s.Task.id(), lostLocks)
+				f.losses.end(s.Holder.id(), lostLocks)
+			}
+			continue
+		}
+		service.Opened(s.Ino)
+		n := f.acquire(&file.Content{Attr: file.Attr{Ino: s.Ino}})
+		if inodes[s.Ino] == nil {
+			inodes[s.Ino] = n
+			n.resume(f, files[s.Ino], saved.Committed)
+		}
+		if !f.guest && (s.Paging || s.Flags&fmodeExec != 0 || s.Flags&unix.O_ACCMODE == unix.O_RDWR) {
+			n.inheritPages(files[s.Ino].Paged)
+		}
+		handles = append(handles, resumedHandle{f.resumeHandle(n, s), &saved.Handles[i]})
+	}
+	return handles
+}
+
+func (n *inode) resume(view *FS, s savedFile, committed bool) {
+	n.resumeTwins(view, s.Pages)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.nameless, n.uncommitted = n.nameless || s.Nameless, n.uncommitted || !committed && !view.guest
+	if n.last.Version == 0 {
+		n.content = nil
+		n.unloaded.Store(true)
+	}
+	if len(s.Limits) > 0 {
+		n.quotas = inodeQuotas{limits: file.NewQuotas(s.Limits), base: s.Base}
+	}
+}
+
+func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
+	h := &handle{
+		inode: n, number: s.Number, by: f.resumeOpener(s.By), flags: s.Flags, lossesAdded: s.Losses,
+		task: f.task.Load(), attempt: s.Task.id(),
+	}
+	if fence := s.Fence.fence(); !fence.IsZero() {
+		h.fence.Store(&fence)
+	}
+	if h.locker.Store(s.Locker); s.Dropped != "" {
+		h.dropped = errors.New(s.Dropped)
+	}
+	if f.addHandle(h); h.claims != 0 {
+		n.use(h, true)
+	}
+	if s.Paging && !f.guest {
+		h.record(recordedPages)
+		n.pagedBy.Store(h.by)
+		n.paging.Store(true)
+		n.inUse.Or(uint32(file.ClaimCache))
+	}
+	if s.Tied {
+		f.mu.Lock()
+		if err := h.tieLocked(h.task); err != nil {
+			f.cfg.Log.Warn("cannot record that a file is locked or fenced", "inode", uint64(n.ino), "err", err)
+		}
+		f.mu.Unlock()
+	}
+	if s.Locked {
+		n.stir()
+		n.locked.Store(true)
+	}
+	n.locking <- struct{}{}
+	for _, all := range s.Owners {
+		n.owners[all] = h
+	}
+	<-n.locking
+	if s.Refused != "" {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.lost == nil {
+			n.lost = map[dc.Fence]error{}
+		}
+		n.lost[h.condition()] = dc.Errorf(s.Kind, "", "", "%s", s.Refused)
+	}
+	return h
+}
+
+// resumeOpener leaves the check of the open to the first request.
+func (f *FS) resumeOpener(s savedOpener) *opener {
+	ctx, stop := f.door.ResumeContext(s.SavedOpener, dc.OpTimeout)
+	defer stop()
+	header := fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: s.UID, Gid: s.GID}, Pid: s.Thread}}
+	o, _ := f.newOpener(ctx, &header, file.Access{Snapshot: s.Snapshot, Ino: s.Ino, Want: s.Want}) // so it cannot fail
+	return o
+}
+
+func (f *FS) resumeDirs(service Resumer, saved *savedState) {
+	cached := map[file.Ino]int{}
+	for _, s := range saved.Dirs {
+		service.Opened(s.Ino)
+		d := f.resumeDir(s)
+		f.mu.Lock()
+		f.dirs[s.Number] = d
+		f.mu.Unlock()
+		if s.Cached {
+			cached[s.Ino]++
+		}
+	}
+	if saved.AllDirs {
+		f.kernel.ResumeHandles(cached)
+	}
+}
+
+func (f *FS) resumeDir(s savedDir) *dirHandle {
+	return &dirHandle{
+		ino: s.Ino, parent: s.Parent, root: s.Root, by: f.resumeOpener(s.By), revived: s.Cached,
+		positions: positions{sparse: convertNames[string](s.Sparse), names: convertNames[string](s.Names)},
+	}
+}
+
+// loadAll gets the claims of the files back, and drops the pages of those that have just become stale.
+func (f *FS) loadAll(handles []resumedHandle) {
+	ctx, cancel := context.WithTimeout(f.life, dc.JobRestartLease)
+	defer cancel()
+	var all errgroup.Group
+	all.SetLimit(2 * reclaimWorkers)
+	persist := func(try func() error) {
+		all.Go(func() error {
+			pause := retry.Backoff{First: 50 * time.Millisecond, Max: time.Second}
+			for ctx.Err() == nil && errors.Is(try(), dc.Unavailable) && pause.Wait(ctx) {
+			}
+			return nil // the next request on the handle hears what is wrong
+		})
+	}
+	for ino, stale := range f.stale {
+		if !f.guest && stale.Below == f.first {
+			persist(func() error {
+				if err := f.pages.drop(ctx, f.cfg.Path, ino); !errors.Is(err, unix.ESTALE) && !errors.Is(err, unix.ENOENT) {
+					return err
+				}
+				return nil
+			})
+		}
+	}
+	loading := map[*inode]bool{}
+	for _, h := range handles {
+		if !loading[h.inode] {
+			loading[h.inode] = true
+			persist(h.load)
+		}
+	}
+	_ = all.Wait()
+}
+
+// load gets the claims and the content of a resumed file, and finds out what has changed while nobody had claimed it.
+func (h *handle) load() error {
+	n, f, header := h.inode, h.view, h.by.header
+	op, stop := h.by.Cleanup(&header)
+	defer stop()
+	ctx, cancel := context.WithCancel(f.withGroups(op))
+	defer cancel()
+	defer context.AfterFunc(f.life, cancel)()
+	select {
+	case n.loading <- struct{}{}:
+		defer func() { <-n.loading }()
+	case <-ctx.Done():
+		return dc.Errorf(dc.Unavailable, "open", n.ino.String(), "waited for the file to be opened again: %w", ctx.Err())
+	}
+	if !n.unloaded.Load() {
+		return nil
+	}
+	if err := n.claimAgain(ctx); err != nil {
+		return err
+	}
+	c, err := f.cfg.Service.Open(ctx, n.ino, 0)
+	if err != nil {
+		return err
+	}
+	f.cfg.Service.Closed(n.ino)
+	f.quotas.note(c.Attr)
+	n.learn(&c)
+	n.mu.Lock()
+	n.fresh, n.tracked = n.fresh || isFresh(c.Attr), c.Attr.Revision()
+	uncommitted := n.uncommitted
+	n.mu.Unlock()
+	if uncommitted {
+		if err := f.checkCommitted(ctx, n.ino); errors.Is(err, dc.Stale) {
+			n.locked.Store(true)
+			n.mu.Lock()
+			n.forfeitLocked()
+			n.paged = 0
+			n.mu.Unlock()
+		} else if err != nil {
+			return err
+		}
+	}
+	behind, err := n.checkPages(ctx, c.Attr.Version)
+	if err != nil {
+		return err
+	}
+	if n.unloaded.Store(false); behind {
+		f.blocks.background(n.followChange)
+	}
+	return nil
+}
+
+// claimAgain includes file.ClaimBuffer for a file that may be mapped: pages without twins must be written back before
+// another node writes.
+func (n *inode) claimAgain(ctx context.Context) error {
+	want := file.Claim(n.inUse.Load())
+	n.mu.Lock()
+	if n.ownMappable {
+		want |= file.ClaimBuffer
+	}
+	n.mu.Unlock()
+	if want == 0 || n.fs.claims == nil {
+		return nil
+	}
+	n.claiming.Add(1)
+	defer n.claiming.Add(-1)
+	if err := n.fs.claims.Claim(ctx, n.ino, want, true); !errors.Is(err, dc.Unsupported) {
+		return err
+	}
+	return nil
+}
+
+// checkCommitted returns dc.Stale if write-back has lost changes in the tree of a file.
+func (f *FS) checkCommitted(ctx context.Context, ino file.Ino) error {
+	if f.writeback == nil {
+		return nil
+	}
+	err := f.writeback.CheckTree(ctx, ino)
+	if err != nil && dc.KindOf(err) == dc.Internal {
+		return dc.Errorf(dc.Stale, "open", ino.String(), "%v", err)
+	}
+	return err
+}

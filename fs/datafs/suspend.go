@@ -1,0 +1,245 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/handover"
+)
+
+// savedState is what a connection leaves to the next daemon. A record for a crash is a part of one.
+type savedState struct {
+	Files     []savedFile            `json:",omitempty"`
+	Handles   []savedHandle          `json:",omitempty"`
+	Dirs      []savedDir             `json:",omitempty"`
+	AllDirs   bool                   `json:",omitempty"` // the kernel has no others open
+	Snapshots savedSnapshots         `json:",omitzero"`
+	Stale     map[file.Ino]staleFile `json:",omitempty"`
+	Flags     map[uint64]uint32      `json:",omitempty"` // see FS.inherited
+	Committed bool                   `json:",omitempty"` // write-back has lost nothing that the handles do not know of
+}
+
+type savedFile struct {
+	Ino      file.Ino
+	Paged    uint64      `json:",omitempty"` // see inode.pagedVersionLocked
+	Pages    []savedPage `json:",omitempty"`
+	Nameless bool        `json:",omitempty"`
+	// Of a file in the trash: see inodeQuotas.
+	Limits []uint64 `json:",omitempty"`
+	Base   int64    `json:",omitempty"`
+}
+
+type savedHandle struct {
+	Number uint64
+	Ino    file.Ino
+	Flags  uint32
+	By     savedOpener
+	Task   savedAttempt `json:",omitzero"`
+	Paging bool         `json:",omitempty"` // see inodeClaims.paging
+
+	// A record has none of the following.
+	Tied    bool         `json:",omitempty"`
+	Holder  savedAttempt `json:",omitzero"`
+	Fence   savedFence   `json:",omitzero"`
+	Locked  bool         `json:",omitempty"`
+	Locker  uint32       `json:",omitempty"`
+	Owners  []file.Lock  `json:",omitempty"` // that hold locks through it, as of inode.allOf
+	Losses  uint64       `json:",omitempty"` // see handle.lossesAdded
+	Dropped string       `json:",omitempty"` // for its next fsync
+	Refused string       `json:",omitempty"` // see inode.lost
+	Kind    dc.Kind      `json:",omitempty"` // of that error
+}
+
+type savedDir struct {
+	Number        uint64
+	Ino, Parent   file.Ino
+	By            savedOpener
+	Root, Cached  bool     `json:",omitempty"`
+	Sparse, Names [][]byte `json:",omitempty"` // see positions
+}
+
+type savedOpener struct {
+	synth.SavedOpener
+	UID, GID, Thread uint32
+	Snapshot         file.SnapshotID `json:",omitempty"`
+	Ino              file.Ino
+	Want             file.Rights
+}
+
+type savedAttempt struct {
+	Job          uint64
+	Task, Number uint32
+}
+
+func (id attemptID) save() savedAttempt { return savedAttempt{id.job, id.index, id.number} }
+
+func (s savedAttempt) id() attemptID { return attemptID{taskID{s.Job, s.Task}, s.Number} }
+
+type savedFence struct {
+	Lock  []byte
+	Token uint64
+}
+
+func saveFence(f dc.Fence) savedFence {
+	if f.IsZero() {
+		return savedFence{}
+	}
+	return savedFence{[]byte(f.Lock), f.Token}
+}
+
+func (s savedFence) fence() dc.Fence { return dc.Fence{Lock: string(s.Lock), Token: s.Token} }
+
+func textOf(err error) string {
+	if err == nil {
+		return ""
+	}
+	return strings.ToValidUTF8(err.Error(), "?")
+}
+
+// PrepareRestart comes first in a planned restart, while the mount is served. It has the mapped files written back and
+// read again, so that their pages have twins when other nodes can write unnoticed.
+func (f *FS) PrepareRestart(ctx context.Context) {
+	f.restarting.Store(true)
+	f.mu.Lock()
+	files := slices.Collect(maps.Values(f.inodes))
+	f.mu.Unlock()
+	if files = slices.DeleteFunc(files, func(n *inode) bool { return !n.mappable.Load() }); len(files) == 0 {
+		return
+	}
+	mapped := sharedMappings()
+	for _, n := range files {
+		if !mapped[n.ino] || ctx.Err() != nil {
+			continue
+		}
+		n.shared.Store(true)
+		if err := cmp.Or(n.catchUp(ctx), n.dropPages(ctx)); err != nil {
+			f.cfg.Log.Warn("cannot write a mapped file back before the restart", "inode", uint64(n.ino), "err", err)
+		}
+	}
+}
+
+// Suspend publishes what the connection has written, and describes its open files for [FS.Resume] in the next daemon.
+// No request may run any more. The files stay open and locked until the service is closed. Writes that cannot be
+// published by the end of [FS.Close] are lost, which the next daemon learns from the marks.
+func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
+	f.awaitTasks()
+	if !f.guest {
+		f.suspended.Store(true)
+	}
+	f.kernel.RevokeAll() // the connection outlives this daemon's leases
+	f.kernels.Remove(f.kernel)
+	f.mu.Lock()
+	handles, dirs := maps.Clone(f.handles), maps.Clone(f.dirs)
+	f.mu.Unlock()
+	files := map[*inode][]*handle{}
+	for _, h := range handles {
+		files[h.inode] = append(files[h.inode], h)
+	}
+	saved := savedState{
+		Committed: len(files) == 0 || f.publishOpen(ctx, files), AllDirs: f.kernel.KnowsHandles(),
+		Snapshots: f.snapshots.save(), Stale: map[file.Ino]staleFile{}, Flags: f.inherited,
+	}
+	maps.Copy(saved.Stale, f.stale)
+	room := maxSavedTwins
+	for n, handles := range files {
+		saved.Files = append(saved.Files, n.save(f, &room))
+		for _, h := range handles {
+			s := h.save()
+			saved.Handles = append(saved.Handles, s)
+			// After its locks were listed, so that a loss between the two is not missed.
+			if _, err := h.checkLocks(ctx); err != nil {
+				saved.Stale[n.ino] = staleFile{max(saved.Stale[n.ino].Below, sequenceOf(s.Number)+1), staleLocks}
+			}
+		}
+	}
+	for number, d := range dirs {
+		saved.Dirs = append(saved.Dirs, d.save(number))
+	}
+	return handover.Marshal(saved)
+}
+
+// publishOpen tells whether write-back has committed all its changes, or given them up.
+func (f *FS) publishOpen(ctx context.Context, files map[*inode][]*handle) (committed bool) {
+	ctx, cancel := context.WithTimeout(f.asNode(ctx), dc.OpTimeout/2) // the other trees need time too
+	defer cancel()
+	var all errgroup.Group
+	all.SetLimit(flushWorkers)
+	for n := range files {
+		all.Go(func() error { return n.handOver(ctx) })
+	}
+	if err := all.Wait(); err != nil {
+		f.cfg.Log.Warn("written data could not be published yet", "err", err)
+	}
+	return f.commitDeferred(ctx) == nil
+}
+
+func (n *inode) save(view *FS, room *int) savedFile {
+	pages := n.twins.save(view, room)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := savedFile{Ino: n.ino, Paged: n.pagedVersionLocked(), Pages: pages, Nameless: n.nameless}
+	if q := n.quotas; q.limits != q.counted {
+		s.Limits, s.Base = dc.ConvertIDs[uint64](q.limits.Dirs()), q.base
+	}
+	return s
+}
+
+// describe gives what does not change while the handle is open.
+func (h *handle) describe() savedHandle {
+	return savedHandle{Number: h.number, Ino: h.inode.ino, Flags: h.flags, By: h.by.save(), Task: h.attempt.save()}
+}
+
+func (h *handle) save() savedHandle {
+	n, s := h.inode, h.describe()
+	s.Paging, s.Tied, s.Holder = n.paging.Load(), h.tied.Load(), h.holder.Load().id().save()
+	s.Locked, s.Locker, s.Losses = n.locked.Load(), h.locker.Load(), h.lossesAdded
+	if fence := h.fence.Load(); fence != nil {
+		s.Fence = saveFence(*fence)
+	}
+	n.locking <- struct{}{}
+	for all, through := range n.owners {
+		if through == h && n.fs.cfg.Service.Holds(all) {
+			s.Owners = append(s.Owners, all)
+		}
+	}
+	<-n.locking
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if s.Dropped = textOf(h.dropped); h.drops != n.drops {
+		s.Dropped = textOf(n.lastDrop)
+	}
+	if err := n.lost[h.condition()]; err != nil && h.writable {
+		s.Refused, s.Kind = textOf(err), dc.KindOf(err)
+	}
+	return s
+}
+
+func (o *opener) save() savedOpener {
+	return savedOpener{
+		SavedOpener: o.Save(), UID: o.header.Uid, GID: o.header.Gid, Thread: o.header.Pid,
+		Snapshot: o.access.Snapshot, Ino: o.access.Ino, Want: o.access.Want,
+	}
+}
+
+func (d *dirHandle) save(number uint64) savedDir {
+	return savedDir{
+		Number: number, Ino: d.ino, Parent: d.parent, By: d.by.save(), Root: d.root, Cached: d.revived || d.listing != nil,
+		Sparse: convertNames[[]byte](d.positions.sparse), Names: convertNames[[]byte](d.positions.names),
+	}
+}
+
+func convertNames[To, From string | []byte](names []From) (converted []To) {
+	for _, name := range names {
+		converted = append(converted, To(name))
+	}
+	return converted
+}
