@@ -106,9 +106,9 @@ type savedHandle struct {
 
 	Bound, Temporary, Reserving bool `json:",omitempty"`
 
-	Locks   uint64                `json:",omitempty"` // the id of its lockHandle, if that holds any
-	Guarded bool                  `json:",omitempty"` // it has written under the row's present exclusive lease
-	Dead    *valuefile.SavedError `json:",omitempty"`
+	Locks   uint64            `json:",omitempty"` // the id of its lockHandle, if that holds any
+	Guarded bool              `json:",omitempty"` // it has written under the row's present exclusive lease
+	Dead    *synth.SavedError `json:",omitempty"`
 }
 
 // Suspend implements synth.Suspender. The locks themselves are saved by [Tree.Suspend].
@@ -117,7 +117,7 @@ func (h *handle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	saved := savedHandle{
 		RowKey: []byte(v.path), Value: content, Opened: v.opened, Created: v.created, Revision: v.revision,
 		Bound: v.bound, Temporary: v.temporary, Reserving: v.reserving,
-		Guarded: v.lease != nil && v.lease == h.exclusiveLease(), Dead: valuefile.SaveError(h.lost()),
+		Guarded: v.lease != nil && v.lease == h.exclusiveLease(), Dead: synth.SaveError(h.lost()),
 	}
 	if r := cmp.Or(v.sight.found.Load(), v.sight.last.Load()); r != nil {
 		saved.Attr = valuefile.SavedAttr{Perm: r.Perm(), Size: r.Size, ModTime: r.ModTime}

@@ -127,8 +127,10 @@ func TestOpenRowsBehaveAsIfThereHadBeenNoRestart(t *testing.T) {
 		"a reader keeps its version": {
 			`echo abcdef > r; exec 3< r; read -n3 x <&3; echo uvwxyz > r; pause cat <&3`, "def",
 		},
-		"a replacement goes on":     {`echo old > r; exec 3> r; echo a >&3; pause echo b >&3; cat r`, "a\nb"},
-		"a write in place":          {`echo abcdef > r; exec 3<> r; read -n3 x <&3; pause printf X >&3; cat r`, "abcXef"},
+		"a replacement goes on": {`echo old > r; exec 3> r; echo a >&3; pause echo b >&3; cat r`, "a\nb"},
+		"a write in place": {
+			`echo abcdef > r; exec 3<> r; read -n3 x <&3; pause printf X >&3; cat r`, "abcXef",
+		},
 		"a truncation by the write": {`echo long value > r; exec 3> r; pause echo a >&3; cat r`, "a"},
 		"a truncation by the close": {
 			`echo old > r; exec 3> r; pause exec 3>&-; while [ -s r ]; do sleep 0.01; done; echo empty`, "empty",

@@ -108,7 +108,11 @@ func (h *handle) Lock(ctx context.Context, owner uint64, exclusive, wait bool) e
 	who, _ := dc.PrincipalOf(ctx)
 	l := locktable.Lock{End: locktable.End, Exclusive: exclusive, Owner: owner, PID: who.PID}
 	if x != nil {
-		err := x.Convert(ctx, exclusive, wait)
+		// A conversion that is interrupted gives the lock up, so only one that has to queue may be.
+		err := x.Convert(context.WithoutCancel(ctx), exclusive, false)
+		if wait && err != nil && dc.KindOf(err) == dc.Again {
+			err = x.Convert(ctx, exclusive, true)
+		}
 		if err == nil {
 			h.mu.Lock()
 			h.last = l

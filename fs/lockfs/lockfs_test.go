@@ -32,11 +32,13 @@ const group dc.GroupID = 2
 // A wire is how a node reaches the service; it can be cut.
 type wire struct {
 	*rpc.Local
-	cut atomic.Bool
+	cut     atomic.Bool
+	refused atomic.Int64
 }
 
 func (w *wire) Conn(dc.NodeID) (grpc.ClientConnInterface, error) {
 	if w.cut.Load() {
+		w.refused.Add(1)
 		return nil, dc.Errorf(dc.Unavailable, "", "", "the wire is cut")
 	}
 	return w.Local, nil
@@ -68,7 +70,8 @@ func members(t *testing.T, n int) []*member {
 	for i := range n {
 		m := &member{wire: &wire{Local: local}}
 		m.now = func() time.Duration { return time.Since(start) + time.Duration(m.skew.Load()) }
-		m.lock = client.NewLockAt(client.New(client.Config{Node: dc.NodeID(i + 1), Nodes: m.wire, Directory: m.wire}), m.now)
+		cfg := client.Config{Node: dc.NodeID(i + 1), Nodes: m.wire, Directory: m.wire}
+		m.lock = client.NewLockAt(client.New(cfg), m.now)
 		var err error
 		m.mount, err = fs.Mount(fs.Config{
 			Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: dc.NodeID(i + 1), Rooms: map[string]synth.Dir{"lock": lockfs.New(m.lock)},

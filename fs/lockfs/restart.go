@@ -35,7 +35,7 @@ type savedHandle struct {
 	Keep   *client.SavedLockLease           `json:",omitempty"`
 	Leases map[uint64]client.SavedLockLease `json:",omitempty"` // by the kernel's owner
 	Last   locktable.Lock                   `json:",omitzero"`
-	Dead   *valuefile.SavedError            `json:",omitempty"`
+	Dead   *synth.SavedError                `json:",omitempty"`
 }
 
 // Suspend implements synth.Suspender.
@@ -44,7 +44,7 @@ func (h *handle) Suspend(ctx context.Context) (json.RawMessage, error) {
 		return nil, dc.Errorf(dc.Unsupported, "", "", "this store cannot keep files open")
 	}
 	saved := savedHandle{
-		LockPath: []byte(h.path), Created: h.created, Value: h.Handle.Save(ctx), Dead: valuefile.SaveError(h.usable()),
+		LockPath: []byte(h.path), Created: h.created, Value: h.Handle.Save(ctx), Dead: synth.SaveError(h.usable()),
 		Leases: map[uint64]client.SavedLockLease{}, Last: h.last,
 	}
 	if f := cmp.Or(h.sight.found.Load(), h.sight.last.Load()); f != nil {

@@ -115,3 +115,37 @@ func TestAHolderIsStaleIfTheSuccessorComesTooLate(t *testing.T) {
 		{ echo new >&3; } 2>&1 | grep -o 'Stale file handle'; cat <&4`,
 		"Stale file handle\nold", func() { a.restart(t, dc.RestartHold, func() {}) })
 }
+
+// A restart interrupts every blocking lock call, also one that has no other holder to wait for.
+func TestAnInterruptedCallThatNeedNotWaitKeepsWhatItHad(t *testing.T) {
+	for name, before := range map[string]func(*os.File) error{
+		"a lock":       func(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) },
+		"a truncation": func(f *os.File) error { return f.Truncate(0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := members(t, 1)[0]
+			must(t, os.WriteFile(a.dir+"/lock/l", []byte("old"), 0o666))
+			f, err := os.OpenFile(a.dir+"/lock/l", os.O_RDWR, 0)
+			must(t, err)
+			defer f.Close()
+			must(t, a.lock.PrepareRestart(t.Context()))
+			must(t, before(f))
+			token, _ := a.lock.Fence(t.Context(), "l")
+			a.wire.cut.Store(true)
+			locked := make(chan error)
+			go func() { locked <- unix.Flock(int(f.Fd()), unix.LOCK_EX) }()
+			for a.wire.refused.Load() == 0 {
+				time.Sleep(time.Millisecond)
+			}
+			time.AfterFunc(100*time.Millisecond, func() { a.wire.cut.Store(false) })
+			a.restart(t, 0, func() {})
+			must(t, <-locked)
+			now, err := a.lock.Fence(t.Context(), "l")
+			must(t, err)
+			got, err := a.lock.Stat(t.Context(), "l")
+			if err != nil || token != 0 && now != token || token == 0 && got.Size != 0 {
+				t.Fatalf("got token %d after %d, and %d bytes, %v", now, token, got.Size, err)
+			}
+		})
+	}
+}

@@ -2,7 +2,6 @@ package valuefile
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"missingos/fs/synth"
@@ -29,32 +28,10 @@ type Saved struct {
 	TruncateAtClose                              bool `json:",omitempty"`
 
 	// Idle includes the time since the last write, if Writing. The restart does not count as a pause of the writer.
-	Idle             time.Duration `json:",omitempty"`
-	Writing          bool          `json:",omitempty"`
-	LastSize         int           `json:",omitempty"`
-	TooLarge, Untold *SavedError   `json:",omitempty"`
-}
-
-// A SavedError is an error for the next daemon. nil stands for nil.
-type SavedError struct {
-	Kind dc.Kind
-	Text string
-}
-
-// SaveError describes err, which may be nil.
-func SaveError(err error) *SavedError {
-	if err == nil {
-		return nil
-	}
-	return &SavedError{dc.KindOf(err), strings.ToValidUTF8(err.Error(), "?")}
-}
-
-// Restore returns an error with the same kind and text.
-func (e *SavedError) Restore() error {
-	if e == nil {
-		return nil
-	}
-	return dc.Errorf(e.Kind, "", "", "%s", e.Text)
+	Idle             time.Duration     `json:",omitempty"`
+	Writing          bool              `json:",omitempty"`
+	LastSize         int               `json:",omitempty"`
+	TooLarge, Untold *synth.SavedError `json:",omitempty"`
 }
 
 // Save ends the handle in place of Release, for [Mount.Resume]. It commits an ftruncate(2) that waits for a write,
@@ -70,7 +47,7 @@ func (h *Handle) Save(ctx context.Context) Saved {
 		Holding: h.holding.Load(), Used: h.used.Load(), Locked: h.locked.Load(), HasWritten: h.hasWritten.Load(),
 		Emptied: h.emptied.Load(), Base: w.base, Previous: w.previous, TruncateAtClose: w.due == atClose,
 		Made: w.made, Whole: w.whole, Kept: w.kept, Truncated: w.truncated, Wrote: w.wrote, Resized: w.resized,
-		Idle: w.idle, LastSize: w.lastSize, TooLarge: SaveError(w.tooLarge), Untold: SaveError(w.untold),
+		Idle: w.idle, LastSize: w.lastSize, TooLarge: synth.SaveError(w.tooLarge), Untold: synth.SaveError(w.untold),
 	}
 	if saved.Writing = !w.lastWrite.IsZero(); saved.Writing {
 		saved.Idle += time.Since(w.lastWrite)

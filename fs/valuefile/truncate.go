@@ -100,6 +100,11 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 		return err
 	}
 	defer h.unlock()
+	if h.writer.due == soon { // an interrupted lock call is repeated, and would not know of the truncation any more
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+		defer cancel()
+	}
 	err := h.truncateNow(ctx, soon)
 	h.cancelTruncation()
 	h.locked.Store(true)
