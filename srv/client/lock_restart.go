@@ -146,7 +146,9 @@ func (l *Lock) Suspend(ctx context.Context, next *handover.State) error {
 	l.mu.Lock()
 	s.mu.Lock()
 	l.closed = true // nothing is sent any more, and so no lease may be forgotten before it is listed
-	saved := savedLockSession{ID: s.id, Serial: s.restart.step.serial, LastOwner: l.owner.Load(), TTL: s.ttl, Until: s.until}
+	saved := savedLockSession{
+		ID: s.id, Serial: s.restart.step.serial, LastOwner: l.owner.Load(), TTL: s.ttl, Until: s.until,
+	}
 	for x := range s.leases {
 		saved.Leases = append(saved.Leases, x.describe())
 	}

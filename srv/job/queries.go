@@ -258,7 +258,8 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 				continue
 			}
 			n, l, at := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version].Port(port)
-			if l != nil && l.heard.IsZero() && !n.Restarting && time.Since(l.renewed) < silence { // the client asks again
+			unknown := l != nil && l.heard.IsZero() && !n.Restarting && time.Since(l.renewed) < silence
+			if unknown { // the client asks again
 				return dc.Errorf(dc.NotLeader, "svc", q.Name, "the new leader does not know yet whether %s is alive", n.Name)
 			}
 			if at >= 0 && at < len(task.Ports) && t.healthyLocked(j, task, time.Now()) {

@@ -171,7 +171,8 @@ func TestAnIdleSessionEndsWithItsDaemon(t *testing.T) {
 		must(t, a.take(t, "l", true, false).Release(t.Context()))
 		began := time.Now()
 		a.stop(t)
-		if sessions, err := c.node(2).Sessions(t.Context(), 0); err != nil || len(sessions) > 0 || time.Since(began) > 0 {
+		sessions, err := c.node(2).Sessions(t.Context(), 0)
+		if err != nil || len(sessions) > 0 || time.Since(began) > 0 {
 			t.Fatalf("got %v, %v after %v", sessions, err, time.Since(began))
 		}
 	})

@@ -318,7 +318,8 @@ func (h *history) check() {
 			h.checkLock(r, path)
 		}
 		for _, se := range lock.Sessions(r, 0, 100) {
-			if got, want := (modelRestart{se.Serial, se.FirstOwner, se.RestartTtlMs}), h.m.restarts[se.Session]; got != want {
+			got, want := modelRestart{se.Serial, se.FirstOwner, se.RestartTtlMs}, h.m.restarts[se.Session]
+			if got != want {
 				h.t.Fatalf("session %d: got %v, the model says %v", se.Session, got, want)
 			}
 		}
@@ -454,7 +455,8 @@ func TestRandomHistoriesAgainstTheModel(t *testing.T) {
 			"restart session": func(t *rapid.T) {
 				c := &command.LockRestartSession{
 					Session: session(), Serial: rapid.Uint64Range(0, 4).Draw(t, "serial"),
-					RestartTtlMs: rapid.Uint32Range(0, 2).Draw(t, "ttl"), FirstOwner: rapid.Uint64Range(0, 3).Draw(t, "first"),
+					RestartTtlMs: rapid.Uint32Range(0, 2).Draw(t, "ttl"),
+					FirstOwner:   rapid.Uint64Range(0, 3).Draw(t, "first"),
 				}
 				h.want(c, h.m.restart(c))
 			},
