@@ -65,6 +65,8 @@ type world struct {
 
 	victim atomic.Int64 // the node of the present fault, or 0
 	filled atomic.Bool  // a disk was full at some time
+	// faulted is set at the first fault. Before that, all daemons are restarted as planned, which breaks no call.
+	faulted atomic.Bool
 
 	clients  []*client
 	running  sync.WaitGroup
@@ -92,6 +94,7 @@ func runClients(t *testing.T) {
 			workloads = w.start()
 			w.awaitProgress()
 		case fault:
+			w.faulted.Store(true)
 			w.filled.Store(w.filled.Load() || e.Fills)
 			w.victim.Store(int64(e.Node))
 		case recovered:
@@ -130,7 +133,7 @@ func (w *world) start() []workload {
 	if w.has(queues) {
 		all = append(all, startQueue(w))
 	}
-	return append(all, startVolume(w))
+	return append(all, startVolume(w), startResidents(w))
 }
 
 // note adds a line to the history of a subject.
@@ -210,6 +213,9 @@ func (w *world) spawn(subject string, pause time.Duration, step func(*client) er
 			switch err := step(c); {
 			case err == nil:
 				c.steps.Add(1)
+			case !w.faulted.Load() && (errors.Is(err, syscall.ENOTCONN) || errors.Is(err, syscall.ECONNABORTED)):
+				c.fail(c.subject, fmt.Errorf("client %d has noticed a planned restart: %w", id, err))
+				return
 			case transient(err) && (w.filled.Load() || !errors.Is(err, syscall.ENOSPC)):
 				c.note(c.subject, "client %d: %v", id, err)
 				if !errors.Is(err, syscall.ENOTCONN) { // each such call may have left an unknown outcome

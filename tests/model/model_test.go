@@ -76,6 +76,8 @@ func run(t *testing.T, p plan) {
 	}
 	o.tell = startClients(t, o.Dir)
 	o.tell(event{Kind: begin, Seed: p.seed})
+	o.RestartEach()
+	o.tell(event{Kind: recovered})
 	whole := o.AwaitWhole()
 	for _, r := range p.rounds {
 		if o.strike(r, whole); !r.hurry {

@@ -10,8 +10,8 @@ import (
 	"missingos/tests/internal/daemons"
 )
 
-// A feature is something that a run may or may not use. Files, rows, appends, modes and an exclusive
-// volume are in every run.
+// A feature is something that a run may or may not use. Files, rows, appends, modes, an exclusive volume,
+// long-lived descriptors and a rolling restart are in every run.
 type feature string
 
 const (

@@ -5,6 +5,9 @@
 // come back by itself, with all of those commits, none twice, and none in part. At the end each program's own checker
 // must be content. The test needs root, for network namespaces and a small disk for each node.
 //
+// A second test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
+// (testdata/rolling.sh). None of them may see an error, and no task may start again.
+//
 // By default each program meets every kind of fault once. These variables change that:
 //
 //	DC_SURVIVE_FAULTS  how many faults each program meets on its own node; 30 with DC_LONG

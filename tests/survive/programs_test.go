@@ -91,12 +91,16 @@ const (
 		`from (select id, count(pad) as n from entries group by id) as commits), '');`
 )
 
-func postgres(t *testing.T, r *rand.Rand) *program {
+func postgresBin(t *testing.T) string {
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/pg_amcheck")
 	if len(found) == 0 {
 		t.Fatal("PostgreSQL is not installed; run make deps")
 	}
-	bin := filepath.Dir(slices.Max(found))
+	return filepath.Dir(slices.Max(found))
+}
+
+func postgres(t *testing.T, r *rand.Rand) *program {
+	bin := postgresBin(t)
 	const port, as = 5432, "setpriv --reuid=postgres --regid=postgres --clear-groups "
 	server := func(node int) []string { return []string{"-h", netns.Address(node), "-U", "postgres"} }
 	return &program{

@@ -178,6 +178,18 @@ func (c *Cluster) Run(name string, args ...string) (string, error) {
 	return string(out), err
 }
 
+// Program returns the path of one of the cluster's programs.
+func (c *Cluster) Program(name string) string { return filepath.Join(c.bin, name) }
+
+// RestartEach stops and starts one daemon after the other, as a service manager does, and waits for each to be back.
+func (c *Cluster) RestartEach() {
+	for node := 1; node <= Nodes; node++ {
+		c.stop(node, syscall.SIGTERM)
+		c.start(node)
+		c.AwaitWhole()
+	}
+}
+
 // Dcctl runs dcctl on a node.
 func (c *Cluster) Dcctl(node int, args ...string) (string, error) {
 	return c.Run(c.bin+"/dcctl", append([]string{"--dir", c.path(node, "disk", "state")}, args...)...)
