@@ -149,7 +149,8 @@ func (h *handle) tieForLock(pid uint32) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := h.tieLocked(t); err != nil && f.records != nil { // without records the mount ends with the daemon
-		return dc.Errorf(dc.NoSpace, "lock", h.inode.ino.String(), "cannot record the lock in the node's directory: %w", err)
+		return dc.Errorf(dc.NoSpace, "lock", h.inode.ino.String(),
+			"cannot record the lock in the node's directory: %w", err)
 	}
 	return nil
 }

@@ -34,8 +34,8 @@
 // The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
 // (permit.go). A request on a handle acts as the handle's opener.
 //
-// Open files outlive the daemon. Suspend describes them (suspend.go), or records do after a crash (crash.go), and Resume
-// makes them again without asking any other node (resume.go).
+// Open files outlive the daemon. Suspend describes them (suspend.go), or records do after a crash (crash.go), and
+// Resume makes them again without asking any other node (resume.go).
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //

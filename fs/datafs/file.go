@@ -222,7 +222,9 @@ func (h *handle) bypasses() bool {
 }
 
 func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content) *handle {
-	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags, lossesAdded: f.losses.added.Load()}
+	h := &handle{inode: f.acquire(c), number: number, by: by, flags: flags}
+	h.losses = h.inode.lossesSoFar() // first: it may add a loss
+	h.lossesAdded = f.losses.added.Load()
 	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
 	if f.guest || writes || f.losses.has(h.inode.ino, func(*fileLoss) bool { return true }) {
 		h.task = f.taskOf(by.header.Pid)
@@ -239,7 +241,6 @@ func (f *FS) addHandle(h *handle) {
 	h.writable, h.sync = mode != unix.O_RDONLY, h.flags&unix.O_DSYNC != 0
 	h.appends = h.writable && h.flags&unix.O_APPEND != 0
 	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()
-	h.losses = n.lossesSoFar()
 	mappable := !f.guest && mode == unix.O_RDWR
 	n.mu.Lock()
 	h.drops, n.ownMappable = n.drops, n.ownMappable || mappable

@@ -161,7 +161,8 @@ func New(cfg Config) *FS {
 	return f
 }
 
-// Close publishes what has been written, as far as ctx allows, and ends the background work. The mount must be gone or suspended by then.
+// Close publishes what has been written, as far as ctx allows, and ends the background work. The mount must be gone or
+// suspended by then.
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()

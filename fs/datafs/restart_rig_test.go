@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs"
@@ -34,6 +35,7 @@ type restartingNode struct {
 	full        atomic.Bool // commits fail
 	settle      func()      // of the last restart, if holdSettled is set
 	holdSettled bool
+	wrap        func(*datafs.FS) fuse.RawFileSystem // for the next daemons; optional
 
 	*generation
 	mounted *fs.Mounted
@@ -98,8 +100,12 @@ func (n *restartingNode) config(t *testing.T) fs.Config {
 	var err error
 	n.closer, err = n.files.Recover(n.marks, func(*work.Attempt) {})
 	check(t, err)
+	var data fuse.RawFileSystem = n.files
+	if n.wrap != nil {
+		data = n.wrap(n.files)
+	}
 	return fs.Config{
-		Mountpoint: n.dir, Node: 2, Door: n.door, Data: n.files, DataControl: n.files.Control, DataGuest: n.files.Guest,
+		Mountpoint: n.dir, Node: 2, Door: n.door, Data: data, DataControl: n.files.Control, DataGuest: n.files.Guest,
 		KillPriv: true, Table: n.table,
 	}
 }
@@ -152,6 +158,7 @@ func (n *restartingNode) replace(t *testing.T, planned bool, gap func()) {
 	if planned {
 		old.files.PrepareRestart(ctx)
 		check(t, old.service.PrepareRestart(ctx))
+		old.files.PrepareUnmount()
 	}
 	marks, err := os.ReadFile(n.marks)
 	check(t, err)

@@ -1,20 +1,26 @@
 package datafs_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
 )
 
 // These tests are not parallel: a forked process closes descriptors, which blocks while no daemon runs.
@@ -140,7 +146,8 @@ func TestLocksOutliveARestart(t *testing.T) {
 		for range 20 { // which gets the delegation
 			check(t, errors.Join(unix.Flock(fd, unix.LOCK_UN), unix.Flock(fd, unix.LOCK_EX)))
 		}
-		check(t, errors.Join(lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 0, 1), lockRange(fd, unix.F_OFD_SETLK, unix.F_WRLCK, 1, 1)))
+		check(t, lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 0, 1))
+		check(t, lockRange(fd, unix.F_OFD_SETLK, unix.F_WRLCK, 1, 1))
 		rival, free := open(t, n.other+"/f", unix.O_RDWR, 0), open(t, n.other+"/g", unix.O_CREAT|unix.O_RDWR, 0o644)
 		refused := func() {
 			t.Helper()
@@ -258,7 +265,8 @@ func TestARunningProgramIsBusyAgain(t *testing.T) {
 		check(t, cmd.Start())
 		defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
 		eventually(t, func() error {
-			if state, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid)); !strings.Contains(string(state), "(sleep) S") {
+			state, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid))
+			if !strings.Contains(string(state), "(sleep) S") {
 				return fmt.Errorf("it does not run: %s", state)
 			}
 			return nil
@@ -397,4 +405,84 @@ func TestATiedHostTaskIsEndedOnlyByACrash(t *testing.T) {
 	n.wantLost(t, n.host, false)
 	n.crash(t, nil) // before the new daemon has tied it again
 	n.wantLost(t, n.host, true)
+}
+
+func TestAMountThatEndsLosesWhatMayHaveBeenMapped(t *testing.T) {
+	c := datatest.New(t, 2)
+	d := startDaemon(t, c.Client(1), nil)
+	open(t, d.data+"/f", unix.O_CREAT|unix.O_RDWR, 0o644)
+	open(t, d.data+"/g", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	next := startDaemon(t, c.Client(2), d.crash(t))
+	wantErr(t, syncPath(t, next.data+"/f"), unix.EIO)
+	check(t, syncPath(t, next.data+"/g"))
+}
+
+func TestChangesWithWriteBackAreCommittedAtARestart(t *testing.T) {
+	eachUser(t, func(t *testing.T, n *restartingNode, data string, task *work.Attempt) {
+		check(t, os.Mkdir(n.other+"/tree", 0o755))
+		check(t, ctl(n.other+"/tree", "writeback on"))
+		fd := open(t, data+"/tree/f", unix.O_CREAT|unix.O_RDWR, 0o644)
+		gone := open(t, data+"/tree/gone", unix.O_CREAT|unix.O_RDWR, 0o644)
+		check(t, errors.Join(pwrite(fd, "one", 0), pwrite(gone, "kept", 0), unix.Unlink(data+"/tree/gone")))
+		n.restart(t, func() { wantContent(t, n.other+"/tree/f", "one") })
+		syncAt(t, fd, "two", 3)
+		wantRead(t, gone, "kept")
+		wantContent(t, n.other+"/tree/f", "onetwo")
+		n.wantLost(t, task, false)
+	})
+}
+
+func TestAnFsyncThatWaitsForACopyGoesOnOverARestart(t *testing.T) {
+	var waiting, fetching atomic.Bool
+	n := newRestartingNode(t, datatest.Care(-1), datatest.Through(
+		func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			switch request.(type) {
+			case *dcpb.DataLocateRequest:
+				waiting.Store(true)
+			case *dcpb.BlockFetchRequest:
+				for !fetching.Load() && retry.Sleep(ctx, time.Millisecond) {
+				}
+			}
+			return deliver(ctx)
+		}))
+	check(t, os.Mkdir(n.other+"/scratch", 0o755))
+	check(t, ctl(n.other+"/scratch", "replicas 1"))
+	write(t, n.other+"/scratch/f", pattern(100_000))
+	check(t, os.Rename(n.other+"/scratch/f", n.other+"/f"))
+	cmd := exec.Command("sync", n.data+"/f")
+	check(t, cmd.Start())
+	eventually(t, func() error {
+		if !waiting.Load() {
+			return errors.New("the fsync does not wait")
+		}
+		return nil
+	})
+	n.restart(t, func() { fetching.Store(true) })
+	check(t, cmd.Wait())
+}
+
+func TestListingsAreCachedAgainAfterARestart(t *testing.T) {
+	var lists atomic.Int64
+	n := newRestartingNode(t, datatest.LongLeases())
+	n.wrap = func(f *datafs.FS) fuse.RawFileSystem { return countedDirs{f, &lists} }
+	check(t, os.Mkdir(n.other+"/d", 0o755))
+	write(t, n.other+"/d/f", "")
+	n.restart(t, nil)
+	eventually(t, func() error {
+		before := lists.Load()
+		if names := listed(n.data + "/d"); lists.Load() != before {
+			return fmt.Errorf("the daemon has listed %s", names)
+		}
+		return nil
+	})
+}
+
+type countedDirs struct {
+	*datafs.FS
+	count *atomic.Int64
+}
+
+func (c countedDirs) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	c.count.Add(1)
+	return c.FS.ReadDir(cancel, in, out)
 }

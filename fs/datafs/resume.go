@@ -132,7 +132,7 @@ func (n *inode) resume(view *FS, s savedFile, committed bool) {
 func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	h := &handle{
 		inode: n, number: s.Number, by: f.resumeOpener(s.By), flags: s.Flags, lossesAdded: s.Losses,
-		task: f.task.Load(), attempt: s.Task.id(),
+		losses: n.lossesSoFar(), task: f.task.Load(), attempt: s.Task.id(),
 	}
 	if fence := s.Fence.fence(); !fence.IsZero() {
 		h.fence.Store(&fence)
@@ -226,10 +226,11 @@ func (f *FS) loadAll(handles []resumedHandle) {
 	for ino, stale := range f.stale {
 		if !f.guest && stale.Below == f.first {
 			persist(func() error {
-				if err := f.pages.drop(ctx, f.cfg.Path, ino); !errors.Is(err, unix.ESTALE) && !errors.Is(err, unix.ENOENT) {
-					return err
+				err := f.pages.drop(ctx, f.cfg.Path, ino)
+				if errors.Is(err, unix.ESTALE) || errors.Is(err, unix.ENOENT) { // the file is gone
+					return nil
 				}
-				return nil
+				return err
 			})
 		}
 	}

@@ -22,7 +22,8 @@ func (t *twins) save(view *FS, room *int) (pages []savedPage) {
 	defer t.mu.Unlock()
 	for first, run := range t.sums {
 		for i, sum := range run.sums {
-			if k := (pageKey{view, first.off + int64(i)*pageBytes}); first.view == view && sum != 0 && t.pages[k] == nil {
+			k := pageKey{view, first.off + int64(i)*pageBytes}
+			if first.view == view && sum != 0 && t.pages[k] == nil {
 				pages = append(pages, savedPage{Off: k.off, Sum: sum})
 			}
 		}

@@ -50,15 +50,15 @@ func (f *FS) expectTasks(handles []resumedHandle) {
 }
 
 // TieHostTask makes the task without a sandbox that a thread belongs to count as lost if this daemon crashes before
-// untie is called. It returns nil if there is no such task. A planned restart does not end the task, and the next daemon
-// must tie it again before its Config.Inherited is settled. It may wait for [FS.TasksAdopted].
+// untie is called. It returns nil if there is no such task. A planned restart does not end the task, and the next
+// daemon must tie it again before its Config.Inherited is settled. It may wait for [FS.TasksAdopted].
 func (f *FS) TieHostTask(pid uint32) (untie func()) {
 	t := f.taskOf(pid)
 	if t == nil {
 		return nil
 	}
 	if err := t.countFragile(1); err != nil {
-		f.cfg.Log.Warn("cannot record that a task holds a lock", "job", t.attempt.job, "task", t.attempt.index, "err", err)
+		f.cfg.Log.Warn("cannot record that a task holds a lock", "job", t.attempt.job, "err", err)
 	}
 	return sync.OnceFunc(func() { _ = t.countFragile(-1) }) // a mark too many is safe
 }

@@ -232,7 +232,8 @@ func (o *opener) save() savedOpener {
 
 func (d *dirHandle) save(number uint64) savedDir {
 	return savedDir{
-		Number: number, Ino: d.ino, Parent: d.parent, By: d.by.save(), Root: d.root, Cached: d.revived || d.listing != nil,
+		Number: number, Ino: d.ino, Parent: d.parent, By: d.by.save(), Root: d.root,
+		Cached: d.revived || d.listing != nil,
 		Sparse: convertNames[[]byte](d.positions.sparse), Names: convertNames[[]byte](d.positions.names),
 	}
 }

@@ -153,7 +153,7 @@ func (t *task) retire() {
 	t.replaced.Store(true)
 }
 
-// countFragile counts the descriptors that no daemon could serve after a crash, and whose loss the task might not notice.
+// countFragile counts the descriptors that would not outlive a crash, and whose loss the task might not notice.
 func (t *task) countFragile(change int) error {
 	if t == nil {
 		return nil

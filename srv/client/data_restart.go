@@ -74,7 +74,9 @@ func (d *Data) Suspend(ctx context.Context, next *handover.State) error {
 		saved.Hold = d.session
 		holding.Go(func() {
 			q := func(h *dcpb.Header) *dcpb.DataKeepLocksRequest {
-				return &dcpb.DataKeepLocksRequest{Header: h, Session: d.session, Register: true, Restarting: true, Suspended: true}
+				return &dcpb.DataKeepLocksRequest{
+					Header: h, Session: d.session, Register: true, Restarting: true, Suspended: true,
+				}
 			}
 			if err := d.keepEverywhere(ctx, q); err != nil {
 				d.c.cfg.Log.Warn("files that are open and removed may not outlast a long restart", "err", err)
