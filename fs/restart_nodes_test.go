@@ -11,6 +11,7 @@ import (
 
 	"missingos/fs/internal/restarttest"
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 )
 
 // A journal has what the files of a test were told to do.
@@ -189,4 +190,21 @@ func TestAnAnswerThatCannotGoOnEndsInAnError(t *testing.T) {
 	s.Restart()
 	s.WantStale(`cat <&3 >/dev/null`, "")
 	s.Want(`echo >&3; bytes 2 <&3`, "1")
+}
+
+// Its opener is not checked, but must not be taken for the daemon.
+func TestTheLoginFileIsResumedForItsOpener(t *testing.T) {
+	login := synth.Clone("auth/login", synth.CloneSpec{
+		AsOpener: true,
+		Commit: func(ctx context.Context, _ []byte) (synth.Source, error) {
+			who, _ := dc.PrincipalOf(ctx)
+			return synth.Bytes([]byte(who.Command)), nil
+		},
+	})
+	s := restarttest.NewShell(t, "auth", func() synth.Dir {
+		return synth.Static("auth", synth.Named{Name: "login", Node: login})
+	})
+	s.Want(`exec 3<>login`, "")
+	s.Restart()
+	s.Want(`echo >&3; cat <&3`, "bash")
 }

@@ -90,4 +90,5 @@ func (f coreFile) Read(ctx context.Context, dst []byte, offset int64) (int, erro
 	return f.job.cores().Read(ctx, f.file, dst, offset)
 }
 
-func (f coreFile) Release() {}
+func (f coreFile) Release()         {}
+func (f coreFile) Reopenable() bool { return true }

@@ -3,13 +3,13 @@ package debugfs
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"strings"
 	"sync/atomic"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/debug/when"
 )
 
@@ -29,11 +29,14 @@ func (j *job) whenFile() synth.Named {
 }
 
 func (f *whenFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	h, err := f.File.Open(ctx, unix.O_RDONLY)
+	saved, _, err := synth.Resumed[savedWhen](ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &whenHandle{Handle: h, Reader: h.(synth.Reader), job: f.job}, nil
+	h := &whenHandle{job: f.job}
+	h.unterminated.Store(saved.Unterminated)
+	h.list, err = synth.OpenPart(ctx, f.File, saved.List)
+	return h, err
 }
 
 func (f *whenFile) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
@@ -44,10 +47,28 @@ func (f *whenFile) Truncate(ctx context.Context, size int64, _ synth.Handle) err
 }
 
 type whenHandle struct {
-	synth.Handle
-	synth.Reader
+	list         synth.ValuePart
 	job          *job
 	unterminated atomic.Bool // the last write did not end in a newline
+}
+
+type savedWhen struct {
+	List         json.RawMessage
+	Unterminated bool `json:",omitempty"`
+}
+
+func (h *whenHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
+	list, err := h.list.Suspend(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return handover.Marshal(savedWhen{list, h.unterminated.Load()})
+}
+
+func (h *whenHandle) Release() {}
+
+func (h *whenHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	return h.list.Read(ctx, dst, off)
 }
 
 func (h *whenHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {

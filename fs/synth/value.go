@@ -163,7 +163,6 @@ func (h *valueHandle) restore(saved savedValue) {
 type ValuePart interface {
 	Reader
 	Suspender
-	Recoverable
 }
 
 // OpenPart opens a file that [Value] has made. state is what the part's Suspend has returned, or nil.

@@ -109,7 +109,9 @@ func (t topic) answer(ctx context.Context, r fetchRequest) (synth.Source, error)
 }
 
 // fetchAll reads partition after partition, each at least up to its end.
-func (t topic) fetchAll(ctx context.Context, cursors []client.TopicCursor, ends []uint64, sink client.TopicSink) (err error) {
+func (t topic) fetchAll(
+	ctx context.Context, cursors []client.TopicCursor, ends []uint64, sink client.TopicSink,
+) (err error) {
 	for _, c := range cursors {
 		for more := true; more && err == nil && c.Offset < ends[c.Partition]; {
 			more, err = t.store.Fetch(ctx, t.d, &c, sink)

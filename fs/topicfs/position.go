@@ -90,7 +90,6 @@ func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	return h, nil
 }
 
-// An offsetHandle has no CrashState, since both of its parts have one.
 type offsetHandle struct {
 	synth.ValuePart
 	*frameWriter
@@ -100,6 +99,9 @@ type savedOffset struct {
 	Value  json.RawMessage
 	Writer savedWriter
 }
+
+// CrashState replaces that of the frameWriter, which knows nothing of the value.
+func (offsetHandle) CrashState() (json.RawMessage, bool) { return nil, false }
 
 func (h offsetHandle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	value, err := h.ValuePart.Suspend(ctx)

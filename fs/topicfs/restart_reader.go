@@ -47,46 +47,30 @@ func (r *reader) Suspend(ctx context.Context) (json.RawMessage, error) {
 		Settings: r.settings, Framing: r.topic.Framing, Partitions: r.topic.Partitions, Stopped: stopped,
 		Current: r.current, Rest: r.rest, Unread: r.unread, Unsettled: r.unsettled, Extended: r.extended,
 	}
+	var held *client.HeldDelivery
+	if !stopped && (r.unread || r.unsettled) {
+		held = &client.HeldDelivery{ID: r.current, Lease: cmp.Or(r.extended, *r.settings.Visibility), Unread: r.unread}
+	}
 	r.unread = false
 	prefetched, read, frozen := r.takeUnreadLocked(), r.read, r.timers.SuspendedSince(time.Now())
 	r.read = nil
 	r.mu.Unlock()
-	_ = r.renew(ctx, saved, max(saved.lease(), dc.RestartHold)) // at worst the message is delivered again
+	saved.Consumer, saved.LostAcks = r.consumer.Suspend(ctx, held), r.lostAcks
 	r.tellWithin(ctx, client.TopicUnread, prefetched)
 	r.tellWithin(ctx, client.TopicRead, read)
-	_, _ = r.consumer.Take(ctx, 0) // what it cannot send is saved
 	if frozen {
 		_ = r.leasesOfTask().Postpone(ctx, dc.RestartHold)
 	}
-	saved.Consumer, saved.LostAcks = r.consumer.Save(), r.lostAcks
 	return handover.Marshal(saved)
 }
 
-// lease is how long the current message was last leased for.
-func (s savedReader) lease() time.Duration { return cmp.Or(s.Extended, *s.Settings.Visibility) }
-
-// renew leases the message that the reader holds, if any, for a time from now. It counts as it did before.
-func (r *reader) renew(ctx context.Context, saved savedReader, d time.Duration) error {
-	if saved.Stopped || !saved.Unread && !saved.Unsettled {
-		return nil
-	}
-	g := r.group
-	if err := g.store.Settle(ctx, g.d, g.name, client.TopicExtend, d, saved.Current); err != nil || !saved.Unread {
-		return err
-	}
-	return g.store.Settle(ctx, g.d, g.name, client.TopicNotReadYet, 0, saved.Current)
-}
-
-// resumeReader gives the message that the reader holds its whole time again, as a new leader does.
 func (c group) resumeReader(ctx context.Context, f form, saved savedReader) (*reader, error) {
 	c.settings = saved.Settings
 	r := c.newReader(ctx, f, client.TopicSettings{Framing: saved.Framing, Partitions: saved.Partitions})
-	// The reader learns of a lease that has ended when it settles the message.
-	if err := r.renew(ctx, saved, saved.lease()); err != nil && dc.KindOf(err) == dc.Unavailable {
+	if err := r.consumer.Resume(ctx, saved.Consumer); err != nil {
 		r.cancel()
 		return nil, err
 	}
-	r.consumer.Restore(saved.Consumer)
 	r.holder, r.lostAcks = saved.Consumer.Holder, saved.LostAcks
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,6 +7,9 @@ import (
 	"missingos/fs/internal/restarttest"
 	"missingos/fs/synth"
 	"missingos/fs/topicfs"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/topic/topictest"
 )
 
@@ -82,4 +85,29 @@ func TestABlockedConsumerWaitsThroughARestart(t *testing.T) {
 	s.Want(`lines 1 < $G/next > $TMP/got & await 'grep -q waiting $G/members'; exec 3<>$G/offset; bytes 1 <&3`, "0")
 	s.Restart(func() { other.expect(t, `echo a > t/log`, "") })
 	s.Want(`wait; cat $TMP/got; echo latest >&3; cat $G/offset`, "a\n1")
+}
+
+func TestAMessageThatNoResumedReaderClaimsGoesBack(t *testing.T) {
+	w := topictest.New(t)
+	other, before, after := mount(t, 2, w.Client(2)), w.Client(1), w.Client(1)
+	other.expect(t, `mkdir t t/groups/g; echo a > t/log`, "")
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := dc.WithPrincipal(t.Context(), dc.System(1))
+	d, err := before.Topic(ctx, "t")
+	must(err)
+	consumer := before.Consumer(d, "g")
+	got, err := consumer.Next(ctx, 1)
+	must(err)
+	consumer.Suspend(ctx, &client.HeldDelivery{ID: got[0].ID, Lease: time.Hour, Unread: true})
+	left, started := handover.New()
+	must(before.Suspend(left))
+	release := after.Resume(left)
+	started()
+	release(ctx)
+	other.expect(t, `grep -o -m 1 '"deliveries":[0-9]*' t/groups/g/take.json 2>/dev/null`, `"deliveries":1`)
 }

@@ -48,6 +48,7 @@ type Topics struct {
 
 	leasedTopics holder.Expiring[uint64, TopicSettings]
 	leasedGroups holder.Expiring[groupName, GroupSettings]
+	kept         keptDeliveries
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout

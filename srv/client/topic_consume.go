@@ -60,24 +60,6 @@ func (t *Topics) Consumer(d Descriptor, group string) *Consumer {
 	return c
 }
 
-// A SavedConsumer is a [Consumer] for another process.
-type SavedConsumer struct {
-	ID, Token uint64
-	Holder    uint32       `json:",omitempty"`
-	Repeated  bool         `json:",omitempty"`
-	Done      []TopicLease `json:",omitempty"`
-}
-
-// Save describes c for [Consumer.Restore].
-func (c *Consumer) Save() SavedConsumer {
-	return SavedConsumer{c.id, c.token, c.holder, c.repeated, c.done}
-}
-
-// Restore makes c the consumer that was saved. It must be called before the first take.
-func (c *Consumer) Restore(s SavedConsumer) {
-	c.id, c.token, c.holder, c.repeated, c.done = s.ID, s.Token, s.Holder, s.Repeated, s.Done
-}
-
 // Done has deliveries acknowledged by the next Take or Next, up to dc.MaxTopicTake; those that are lost by then are passed over.
 func (c *Consumer) Done(ids ...TopicLease) { c.done = append(c.done, ids...) }
 

@@ -67,7 +67,8 @@ func NewShell(t testing.TB, name string, tree func() synth.Dir) *Shell {
 	s.Want(fmt.Sprintf(`exec 2>&1; export LC_ALL=C; TMP=%s; cd %s/%s
 		await() { until eval "$1"; do sleep 0.02; done; }
 		bytes() { dd bs=$1 count=1 status=none; }
-		lines() { local l; for _ in $(seq $1); do IFS= read -r l && printf '%%s\n' "$l"; done; }`, scratch, mountpoint, name), "")
+		lines() { local l; for _ in $(seq $1); do IFS= read -r l && printf '%%s\n' "$l"; done; }`,
+		scratch, mountpoint, name), "")
 	return s
 }
 

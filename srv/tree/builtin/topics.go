@@ -1,6 +1,7 @@
 package builtin
 
 import (
+	"context"
 	"slices"
 
 	"missingos/fs/synth"
@@ -35,7 +36,8 @@ func (b *set) topicsTree() tree.Tree {
 		b.topics.Nearby, b.topics.Runs = service, env.Gate(topicRuns)
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"topics": topicfs.New(b.topics)}, Kinds: []replica.Kind{service.Kind()},
-			Guard: service.Guard(),
+			Guard: service.Guard(), Run: []tree.Loop{b.topics.Resume(env.Inherited)},
+			Close: func(context.Context) error { return b.topics.Suspend(env.Handover()) },
 		}, nil
 	}}
 }
