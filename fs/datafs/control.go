@@ -67,6 +67,15 @@ func (f *FS) caller(ctx context.Context) dc.Principal {
 	return p
 }
 
+// opener is caller for a control file, which keeps its opener's groups over a restart.
+func (f *FS) opener(ctx context.Context) dc.Principal {
+	who := f.caller(ctx)
+	if who.UID != 0 {
+		synth.KeepGroups(ctx, who.Groups)
+	}
+	return who
+}
+
 // A ctlFile acts for who opened it, not for who writes: anybody may open it, and could make it the standard error of a set-uid program.
 type ctlFile struct {
 	synth.Node
@@ -79,8 +88,8 @@ func (ctlFile) Parallel() bool { return true }
 
 // Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	who := c.fs.caller(ctx)
-	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Privileged(ctx) {
+	who := c.fs.opener(ctx)
+	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Reopened(ctx) && !synth.Privileged(ctx) {
 		return nil, dc.Errorf(dc.Denied, "open", ".dc/ctl",
 			"user 0 needs CAP_DAC_OVERRIDE and CAP_FOWNER to write to it, and tasks and containers do not have them "+
 				"here; use rm -rf")

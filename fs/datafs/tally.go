@@ -14,11 +14,11 @@ import (
 // tallyFile is the .dc/stat of a directory below the root, in one of its two forms. It is a stream: it may take longer than an operation
 // may, and a value would be made for each look at its size. It counts for who opened it.
 func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte) synth.File {
-	return synth.Stream(key, synth.StreamSpec{Open: func(ctx context.Context, flags uint32) (synth.Source, error) {
+	open := func(ctx context.Context, flags uint32) (synth.Source, error) {
 		if flags&unix.O_ACCMODE != unix.O_RDONLY {
 			return nil, dc.Errorf(dc.Denied, "open", ".dc/stat", "the file is read-only")
 		}
-		who := f.caller(ctx)
+		who := f.opener(ctx)
 		a, err := f.cfg.Service.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK)
 		if err != nil {
 			return nil, err
@@ -28,7 +28,8 @@ func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte)
 			tallier = &quotaTallier{Tallier: tallier, fs: f, dir: dir}
 		}
 		return &tallySource{Tallier: tallier, who: who, form: form}, nil
-	}})
+	}
+	return synth.Stream(key, synth.StreamSpec{Open: open, Repeatable: true})
 }
 
 type tallySource struct {

@@ -16,11 +16,22 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/handover"
 )
 
 // A Watcher follows the changes below directories. client.Data is one.
 type Watcher interface {
 	Watch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error)
+}
+
+// A watchResumer is a [Watcher] whose watches outlive a restart.
+type watchResumer interface {
+	ResumeWatch(ctx context.Context, dir file.Ino, plain bool, at file.WatchPosition) (file.Watch, error)
+}
+
+type savedWatch struct {
+	Plain    bool `json:",omitempty"`
+	Position file.WatchPosition
 }
 
 // watchFile is a directory's .dc/watch. It shows what its opener may see, from the open on.
@@ -29,21 +40,40 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 		if flags&unix.O_ACCMODE != unix.O_RDONLY {
 			return nil, dc.Errorf(dc.Denied, "open", ".dc/watch", "the file is read-only")
 		}
-		who := f.caller(ctx)
+		saved, resumed, err := synth.Resumed[savedWatch](ctx)
+		if err != nil {
+			return nil, err
+		}
+		who := f.opener(ctx)
 		if err := f.watches.add(who.UID); err != nil {
 			return nil, err
 		}
-		w, err := f.startWatch(dc.WithPrincipal(ctx, who), dir, who.UID == 0 && !synth.Privileged(ctx))
+		var w file.Watch
+		if service, ok := f.cfg.Service.(watchResumer); ok && resumed {
+			w, err = service.ResumeWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain, saved.Position)
+		} else {
+			saved.Plain = who.UID == 0 && !synth.Privileged(ctx)
+			w, err = f.startWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain)
+		}
 		if err != nil {
 			f.watches.remove(who.UID)
 			return nil, err
 		}
-		return synth.Pipe(dc.WithPrincipal(ctx, who), func(ctx context.Context, emit func([]byte) error) error {
+		return synth.ResumablePipe(dc.WithPrincipal(ctx, who), func(ctx context.Context, emit func([]byte) error) error {
 			defer f.watches.remove(who.UID)
 			defer w.Close()
 			return copyChanges(ctx, w, emit)
-		}), nil
+		}, f.watchPosition(w, saved.Plain)), nil
 	}})
+}
+
+// watchPosition returns nil if the service cannot resume w.
+func (f *FS) watchPosition(w file.Watch, plain bool) synth.Position {
+	resumable, ok := w.(file.ResumableWatch)
+	if _, resumes := f.cfg.Service.(watchResumer); !ok || !resumes {
+		return nil
+	}
+	return func() (json.RawMessage, error) { return handover.Marshal(savedWatch{plain, resumable.Position()}) }
 }
 
 func (f *FS) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {

@@ -3,12 +3,14 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
 
 // revisions is .dc/at. It has every revision that is kept, and lists none.
@@ -117,16 +119,32 @@ func watchSpec(s Store, t client.Descriptor) synth.CloneSpec {
 			return err
 		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
+			at, resumed, err := synth.Resumed[watchPosition](ctx)
+			if err != nil {
+				return nil, err
+			}
 			r, err := parseWatch(request)
-			if err == nil && r.From == 0 {
+			if resumed {
+				r.From, r.After = at.From, string(at.After)
+			} else if err == nil && r.From == 0 {
 				r.From, err = present(ctx, s, t)
 			}
 			if err != nil {
 				return nil, err
 			}
-			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error { return r.follow(ctx, s, t, emit) }), nil
+			follow := func(ctx context.Context, emit func([]byte) error) error { return r.follow(ctx, s, t, emit) }
+			return synth.ResumablePipe(ctx, follow, r.position), nil
 		},
 	}
+}
+
+type watchPosition struct {
+	From  dc.Revision
+	After []byte
+}
+
+func (r *watchRequest) position() (json.RawMessage, error) {
+	return handover.Marshal(watchPosition{r.From, []byte(r.After)})
 }
 
 // present gives the next revision. For the owner, it makes a table without history keep some.
@@ -141,7 +159,7 @@ func present(ctx context.Context, s Store, t client.Descriptor) (dc.Revision, er
 }
 
 func (r *watchRequest) follow(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
-	for told := dc.Revision(0); ; {
+	for told := dc.Revision(0); ctx.Err() == nil; {
 		found, err := changes(ctx, s, t, &r.KVWatch)
 		if err != nil {
 			return err
@@ -163,4 +181,5 @@ func (r *watchRequest) follow(ctx context.Context, s Store, t client.Descriptor,
 			}
 		}
 	}
+	return ctx.Err()
 }

@@ -28,7 +28,8 @@ func (l *load) Key() string { return l.key }
 func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, mayWrite), nil }
 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	return &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}, nil
+	h := &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}
+	return h, h.resume(ctx)
 }
 
 // A loader is one open load.

@@ -3,6 +3,7 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
@@ -10,7 +11,23 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
+
+// A scanPosition is how far a scan has been answered.
+type scanPosition struct {
+	client.KVScanProgress
+	Rows  uint64
+	After []byte // the key of the last
+}
+
+// position fails unless the rest of the rows can be read as of the same moment.
+func (r *scanRequest) position() (json.RawMessage, error) {
+	if r.done.At == 0 || r.Index != "" || r.done.Rows == r.Limit {
+		return nil, errors.New("only a scan of a table with history goes on, and not by an index or by keys")
+	}
+	return handover.Marshal(r.done)
+}
 
 // stream emits the rows, and if it is asked for and the limit was reached, a line that says how to go on.
 func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
@@ -22,7 +39,7 @@ func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, 
 		}
 	}
 	var lines []byte
-	rows, last, format := uint64(0), client.KVPair{}, formats[r.format]
+	rows, last, format := r.done.Rows, client.KVPair{}, formats[r.format]
 	err := r.rows(ctx, s, t, func(p client.KVPair) (err error) {
 		rows, last = rows+1, p
 		if lines = format(lines, p, r.KeysOnly); len(lines) >= 64*dc.KiB || r.Match != "" { // the next match may be far
@@ -30,6 +47,9 @@ func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, 
 		}
 		return err
 	})
+	if rows > r.done.Rows {
+		r.done.Rows, r.done.After = rows, []byte(last.Key)
+	}
 	if (err == nil || errors.Is(err, dc.Denied)) && r.resume && rows > 0 && rows == r.Limit {
 		words := "after=" + strconv.Quote(last.Key)
 		if r.Index != "" && r.Value == "" {
@@ -54,22 +74,31 @@ func (r *scanRequest) rows(ctx context.Context, s Store, t client.Descriptor, fn
 	if len(r.keys) > 0 {
 		return s.Gets(ctx, t, r.keys, !r.KeysOnly, fn)
 	}
-	return s.Scan(ctx, t, r.KVScan, fn)
+	rest := r.KVScan
+	if rest.Progress = &r.done.KVScanProgress; r.done.Rows > 0 {
+		rest.After, rest.Limit = string(r.done.After), r.Limit-min(r.Limit, r.done.Rows)
+	}
+	return s.Scan(ctx, t, rest, fn)
 }
 
 func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
-		Attr: door(t, mayRead), Usage: scanUsage, AsOpener: true, Question: true,
+		Attr: door(t, mayRead), Usage: scanUsage, AsOpener: true, Question: true, Repeatable: true,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseScan(request)
 			return err
 		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			r, err := parseScan(request)
+			if err == nil {
+				r.done, _, err = synth.Resumed[scanPosition](ctx)
+			}
 			if err != nil {
 				return nil, err
 			}
-			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error { return r.stream(ctx, s, t, emit) }), nil
+			r.At = cmp.Or(r.At, r.done.At)
+			stream := func(ctx context.Context, emit func([]byte) error) error { return r.stream(ctx, s, t, emit) }
+			return synth.ResumablePipe(ctx, stream, r.position), nil
 		},
 	}
 }

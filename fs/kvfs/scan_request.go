@@ -25,6 +25,7 @@ type scanRequest struct {
 	format string
 	keys   []string // instead of a scan
 	resume bool
+	done   scanPosition
 }
 
 // parseScan reads the words of a scan request. Values may be quoted as Go strings when they hold spaces.

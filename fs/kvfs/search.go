@@ -75,7 +75,7 @@ func cutOptions(request []byte) (options []string, query string, err error) {
 
 func searchSpec(s indexStore, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
-		Attr: door(t, mayRead), Usage: searchUsage, AsOpener: true, Question: true,
+		Attr: door(t, mayRead), Usage: searchUsage, AsOpener: true, Question: true, Repeatable: true,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseSearch(request)
 			return err

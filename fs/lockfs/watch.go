@@ -1,8 +1,10 @@
 package lockfs
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -24,7 +26,7 @@ func watchFile(s Store, k, dir string) synth.File {
 			if err != nil {
 				return nil, err
 			}
-			return follow(ctx, s, r), nil
+			return follow(ctx, s, r)
 		},
 	})
 }
@@ -32,20 +34,31 @@ func watchFile(s Store, k, dir string) synth.File {
 // eventsFile is the stream of what changes in one directory, from now on.
 func eventsFile(s Store, k, dir string) synth.File {
 	return synth.Stream(k, synth.StreamSpec{Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
-		return follow(synth.WithGroups(ctx), s, watchRequest{LockWatch: client.LockWatch{Path: dir}}), nil
+		return follow(synth.WithGroups(ctx), s, watchRequest{LockWatch: client.LockWatch{Path: dir}})
 	}})
 }
 
 // follow is the stream of what a request asks for.
-func follow(ctx context.Context, s Store, r watchRequest) synth.Source {
-	return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
+func follow(ctx context.Context, s Store, r watchRequest) (synth.Source, error) {
+	next, _, err := synth.Resumed[dc.Revision](ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.From = cmp.Or(next, r.From)
+	position := func() (json.RawMessage, error) {
+		if r.From == 0 {
+			return nil, errors.New("the watch had not begun")
+		}
+		return json.Marshal(uint64(r.From))
+	}
+	return synth.ResumablePipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
 		return s.Watch(ctx, r.LockWatch, func(rev client.LockRevision) error {
 			var out []byte
 			if rev.Compacted != 0 {
 				rev.Revision = rev.Compacted
 				return emit(r.line(out, rev, client.LockEvent{Kind: "compacted"}))
 			}
-			if len(rev.Events) == 0 && r.progress {
+			if r.From = rev.Revision + 1; len(rev.Events) == 0 && r.progress {
 				out = r.line(out, rev, client.LockEvent{Kind: "progress"})
 			}
 			for _, ev := range rev.Events {
@@ -56,7 +69,7 @@ func follow(ctx context.Context, s Store, r watchRequest) synth.Source {
 			}
 			return emit(out)
 		})
-	})
+	}, position), nil
 }
 
 func (r watchRequest) line(out []byte, rev client.LockRevision, ev client.LockEvent) []byte {

@@ -58,6 +58,56 @@ type watchAnswer struct {
 // Watch follows the changes below dir that the principal of ctx may see. Every change that begins after it has returned
 // is reported, or covered by a later file.ChangeDropped. With plain, modes hold for user 0 too.
 func (d *Data) Watch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {
+	w, err := d.newWatch(ctx, dir, plain)
+	if err != nil {
+		return nil, err
+	}
+	w.addFeeds(d.places.count())
+	for slices.ContainsFunc(w.feeds, func(f *changeFeed) bool { return f.log == 0 && !f.silent }) {
+		if err := w.exchange(ctx); err != nil {
+			w.Close()
+			return nil, err
+		}
+	}
+	w.started = true
+	return w, nil
+}
+
+// ResumeWatch continues a watch that was closed at a position.
+func (d *Data) ResumeWatch(ctx context.Context, dir file.Ino, plain bool, at file.WatchPosition) (file.Watch, error) {
+	w, err := d.newWatch(ctx, dir, plain)
+	if err != nil {
+		return nil, err
+	}
+	w.addFeeds(len(at.Groups))
+	w.started, w.unsure, w.step = true, at.Unsure, 1
+	for i, f := range w.feeds {
+		g := at.Groups[i]
+		f.log, f.next, f.silent, f.filled = g.Log, g.Next, g.Silent, w.step
+		for _, q := range g.Queue {
+			q.Change.Path, q.Change.From = string(q.Path), string(q.From)
+			f.queue = append(f.queue, q.Change)
+		}
+	}
+	return w, nil
+}
+
+// Position implements file.ResumableWatch.
+func (w *treeWatch) Position() file.WatchPosition {
+	at := file.WatchPosition{Unsure: w.unsure}
+	for _, f := range w.feeds {
+		g := file.GroupPosition{Log: f.log, Next: f.next, Silent: f.silent}
+		for _, c := range f.queue {
+			q := file.QueuedChange{Change: c, Path: []byte(c.Path), From: []byte(c.From)}
+			q.Change.Path, q.Change.From = "", ""
+			g.Queue = append(g.Queue, q)
+		}
+		at.Groups = append(at.Groups, g)
+	}
+	return at
+}
+
+func (d *Data) newWatch(ctx context.Context, dir file.Ino, plain bool) (*treeWatch, error) {
 	if err := d.c.cfg.Format012.Check(); err != nil {
 		return nil, err
 	}
@@ -67,14 +117,6 @@ func (d *Data) Watch(ctx context.Context, dir file.Ino, plain bool) (file.Watch,
 	}
 	w := &treeWatch{d: d, dir: dir, plain: plain, answers: make(chan watchAnswer)}
 	w.ctx, w.stop = context.WithCancel(dc.WithPrincipal(context.Background(), who))
-	w.addFeeds(d.places.count())
-	for slices.ContainsFunc(w.feeds, func(f *changeFeed) bool { return f.log == 0 && !f.silent }) {
-		if err := w.exchange(ctx); err != nil {
-			w.Close()
-			return nil, err
-		}
-	}
-	w.started = true
 	return w, nil
 }
 

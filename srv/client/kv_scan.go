@@ -117,8 +117,17 @@ type KVScan struct {
 	// AfterValue is the value of the row After in a range of an index. Without After, all its rows are passed.
 	AfterValue jsonfield.Value
 
+	// Progress, if set, is brought up to date before each row. With it, At and After, another scan can continue this one.
+	Progress *KVScanProgress
+
 	lookup *dcpb.KVLookup // made of the three, and of From, To and After, which are then empty
 	denied bool           // some were left out
+}
+
+// KVScanProgress is what a scan has found out beside its rows.
+type KVScanProgress struct {
+	At     dc.Revision // that it reads; 0 in a table without history
+	Denied bool        // rows were left out
 }
 
 // Scan calls fn for each row in key order, until it returns an error. All groups are read at once.
@@ -132,6 +141,7 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 	if s.lookup == nil && s.Index+s.Value != "" {
 		return k.lookUp(ctx, t, s, fn)
 	}
+	s.denied = s.Progress != nil && s.Progress.Denied
 	for d, again := (detour{}), false; ; again = true {
 		l, err := k.layout(ctx, t, nil)
 		if err != nil {
@@ -268,7 +278,9 @@ func (k *KV) scan(
 		}
 		for ; len(f.rows) > 0 && (bound == nil || s.before(f.rows[0], bound)); f.rows = f.rows[1:] {
 			p := f.rows[0]
-			s.After = string(p.Key)
+			if s.After = string(p.Key); s.Progress != nil {
+				*s.Progress = KVScanProgress{s.At, s.denied}
+			}
 			row := KVPair{Key: s.After, Value: p.Value, Revision: dc.Revision(p.Revision)}
 			row.Indexed = jsonfield.Value(p.Indexed)
 			if err := fn(row); err != nil || s.Limit == 1 {

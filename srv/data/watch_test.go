@@ -79,6 +79,22 @@ func withWatchedTree(t *testing.T, test func(tree)) {
 	})
 }
 
+func TestAWatchIsResumedWithoutAGapOrARepeat(t *testing.T) {
+	withWatchedTree(t, func(x tree) {
+		w := x.watch("top")
+		x.runInTurn("create top/a/1", "create top/2", "create top/a/b/3")
+		first, err := w.Next(w.x.ctx())
+		x.must(err)
+		w.Close()
+		at := w.Watch.(file.ResumableWatch).Position()
+		x.runInTurn("create top/4")
+		w.Watch, err = w.x.d.ResumeWatch(w.x.ctx(), x.ino("top"), false, at)
+		x.must(err)
+		defer w.Close()
+		w.want([]string{"create a/1", "create 2", "create a/b/3", "create 4"}[len(first):]...)
+	})
+}
+
 func TestWatchGivesTheChangesOfAllGroupsInOrder(t *testing.T) {
 	withWatchedTree(t, func(x tree) {
 		w, inner := x.watch("top"), x.watch("top/a/b")

@@ -38,6 +38,32 @@ type Watch interface {
 	Close()
 }
 
+// A ResumableWatch can be continued by another process.
+type ResumableWatch interface {
+	Watch
+	// Position is just after the changes that Next has returned.
+	Position() WatchPosition
+}
+
+// A WatchPosition is where a [Watch] is in each group.
+type WatchPosition struct {
+	Groups []GroupPosition
+	Unsure bool `json:",omitempty"` // the removal of the directory may be among dropped changes
+}
+
+// A GroupPosition is a place in the log of a group's leader, and the changes before it that were not yet passed on.
+type GroupPosition struct {
+	Log, Next uint64
+	Silent    bool           `json:",omitempty"`
+	Queue     []QueuedChange `json:",omitempty"`
+}
+
+// A QueuedChange has the paths of its Change as bytes, since they need not be UTF-8.
+type QueuedChange struct {
+	Change     Change
+	Path, From []byte
+}
+
 // Limits of watches.
 const (
 	MaxWatches      = 1024        // open on one node
