@@ -3,12 +3,14 @@ package authfs
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 )
 
 // DocumentSpec describes a [Document].
@@ -42,6 +44,9 @@ func (d *document) Attr(ctx context.Context) (synth.Attr, error) {
 }
 
 func (d *document) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	if saved, resumed, err := synth.Resumed[savedDocument](ctx); resumed || err != nil {
+		return d.resume(ctx, saved), err
+	}
 	if flags&unix.O_ACCMODE != unix.O_RDONLY || flags&unix.O_TRUNC != 0 {
 		if err := d.MayWrite(ctx); err != nil {
 			return nil, err
@@ -208,4 +213,31 @@ func (h *documentHandle) Release() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.settleLocked()
+}
+
+// A savedDocument has the fields of a documentHandle.
+type savedDocument struct {
+	Closes                                  synth.SavedCloseTracker
+	Seen, Text                              []byte
+	AtEnd, Visible, Appends, Dirty, Settles bool              `json:",omitempty"`
+	Refused                                 *synth.SavedError `json:",omitempty"`
+}
+
+// Suspend implements synth.Suspender. It commits nothing.
+func (h *documentHandle) Suspend(context.Context) (json.RawMessage, error) {
+	return handover.Marshal(savedDocument{
+		Closes: h.closes.Save(), Seen: h.seen, Text: h.text, AtEnd: h.atEnd, Visible: h.visible, Appends: h.appends,
+		Dirty: h.dirty, Settles: h.settled != nil, Refused: synth.SaveError(h.refused),
+	})
+}
+
+func (d *document) resume(ctx context.Context, saved savedDocument) *documentHandle {
+	h := &documentHandle{
+		d: d, opener: caller(ctx), atEnd: saved.AtEnd, visible: saved.Visible, closes: saved.Closes.Restore(),
+		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty, refused: saved.Refused.Restore(),
+	}
+	if saved.Settles {
+		h.settled = make(chan struct{})
+	}
+	return h
 }

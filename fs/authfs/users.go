@@ -172,6 +172,13 @@ func (d groupsDir) Create(ctx context.Context, name string, flags, _ uint32) (sy
 	return file, h, nil
 }
 
+// Reopen implements synth.Reopener, for a group that is being created.
+func (d groupsDir) Reopen(ctx context.Context, name string, flags uint32) (synth.Node, synth.Handle, error) {
+	file := d.t.document("groups/"+name, maxGroupBytes).(*document)
+	h, err := file.Open(ctx, flags)
+	return file, h, err
+}
+
 func (d groupsDir) Unlink(ctx context.Context, name string) error {
 	return d.t.change(ctx, account.Change{Path: "groups/" + name, Remove: true})
 }

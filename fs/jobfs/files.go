@@ -53,7 +53,8 @@ func (f workFile) Read(ctx context.Context, dst []byte, off int64) (int, error) 
 	return copy(dst, sight.GetData()), err
 }
 
-func (workFile) Release() {}
+func (workFile) Release()         {}
+func (workFile) Reopenable() bool { return true }
 
 func (d workDir) Key() string { return d.file.Key() + "/" }
 

@@ -1,13 +1,18 @@
 package jobfs
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/work"
 )
 
@@ -15,6 +20,9 @@ import (
 type growing interface {
 	span(ctx context.Context) (*work.Span, error)
 	read(ctx context.Context, dst []byte, off int64) (int, error)
+	// save and restore keep which run or attempt it shows.
+	save(*savedWindow)
+	restore(savedWindow)
 }
 
 // A window shows a growing as a file that begins with what was kept when it was looked up, and from then on only grows: `tail -f` follows it however
@@ -51,8 +59,34 @@ func (w *window) Attr(ctx context.Context) (synth.Attr, error) {
 	return a, nil
 }
 
-func (w *window) Open(_ context.Context, flags uint32) (synth.Handle, error) {
-	return &reader{window: w}, onlyReading(w, flags)
+func (w *window) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	saved, resumed, err := synth.Resumed[savedWindow](ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if resumed && saved.Seen && w.seen == nil {
+		w.seen = &work.Span{Start: saved.Start, End: saved.End}
+		w.of.restore(saved)
+	}
+	return &reader{window: w}, cmp.Or(err, onlyReading(w, flags))
+}
+
+// A savedWindow is what an open window shows. It outlives a crash too.
+type savedWindow struct {
+	Seen       bool
+	Start, End int64
+	Run        uint64 `json:",omitempty"` // of a jobLog
+	Task       []byte `json:",omitempty"` // of a taskOutput: a work.Task
+}
+
+// CrashState serves a planned restart too.
+func (r *reader) CrashState() (json.RawMessage, bool) {
+	w := r.window
+	w.mu.Lock()
+	saved := savedWindow{Seen: w.seen != nil, Start: w.seen.GetStart(), End: w.seen.GetEnd()}
+	w.mu.Unlock()
+	w.of.save(&saved)
+	state, err := handover.Marshal(saved)
+	return state, err == nil
 }
 
 // aheadBytes are fetched at once: tail reads 8 KiB at a time, and each fetch asks two nodes.
@@ -104,18 +138,24 @@ func (w *window) read(ctx context.Context, dst []byte, off int64) (n int, err er
 }
 
 func (j *job) log(key string) synth.Node {
-	return &window{key: key, attr: j.owned(0o400), of: jobLog{j}}
+	return &window{key: key, attr: j.owned(0o400), of: &jobLog{room: j.room, run: max(j.id, j.record.Child)}}
 }
 
 // jobLog is of a cron job that of its latest run.
-type jobLog struct{ *job }
-
-func (l jobLog) span(ctx context.Context) (*work.Span, error) {
-	return l.room.archive.LogSpan(ctx, max(l.id, l.record.Child))
+type jobLog struct {
+	room *room
+	run  uint64
 }
 
-func (l jobLog) read(ctx context.Context, dst []byte, off int64) (int, error) {
-	return l.room.archive.ReadLog(ctx, max(l.id, l.record.Child), dst, off)
+func (l *jobLog) save(saved *savedWindow)   { saved.Run = l.run }
+func (l *jobLog) restore(saved savedWindow) { l.run = saved.Run }
+
+func (l *jobLog) span(ctx context.Context) (*work.Span, error) {
+	return l.room.archive.LogSpan(ctx, l.run)
+}
+
+func (l *jobLog) read(ctx context.Context, dst []byte, off int64) (int, error) {
+	return l.room.archive.ReadLog(ctx, l.run, dst, off)
 }
 
 func (t task) output(key string, stream work.Look_At) synth.Node {
@@ -129,6 +169,21 @@ type taskOutput struct {
 
 	mu   sync.Mutex
 	last *work.Task
+}
+
+func (o *taskOutput) save(saved *savedWindow) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	t := &work.Task{Attempt: o.last.GetAttempt(), Node: o.last.GetNode(), Sealed: o.last.GetSealed()}
+	saved.Task, _ = proto.Marshal(t) // without it, the latest attempt is shown
+}
+
+func (o *taskOutput) restore(saved savedWindow) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if t := new(work.Task); proto.Unmarshal(saved.Task, t) == nil {
+		o.last = t
+	}
 }
 
 func (o *taskOutput) attempt(ctx context.Context) (*work.Task, error) {

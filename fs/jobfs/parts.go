@@ -18,23 +18,19 @@ func value(key string, read func(context.Context) ([]byte, error)) synth.File {
 	return synth.Value(key, synth.ValueSpec{Read: read})
 }
 
-// stream is a file whose content fn makes as it is read. It goes on through an election: fn is called again, and must go on where it was.
-func stream(key string, open func() func(context.Context) ([]byte, error)) synth.File {
-	return streamWith(key, synth.Attr{}, open)
-}
-
-// streamWith is stream for a file that has an owner and a mode.
-func streamWith(key string, attr synth.Attr, open func() func(context.Context) ([]byte, error)) synth.File {
-	return synth.Stream(key, synth.StreamSpec{Attr: attr, Open: func(context.Context, uint32) (synth.Source, error) {
-		next := open()
-		return synth.Pages(func(ctx context.Context) ([]byte, error) {
-			text, err := next(ctx)
+// stream is a file whose content next makes as it is read, from a position that it moves. It goes on through an
+// election or a restart: next is called again, and must go on where it was.
+func stream[P any](key string, attr synth.Attr, next func(context.Context, *P) ([]byte, error)) synth.File {
+	return synth.Stream(key, synth.StreamSpec{Attr: attr, Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
+		at, _, err := synth.Resumed[P](ctx)
+		return synth.ResumablePages(func(ctx context.Context) ([]byte, error) {
+			text, err := next(ctx, &at)
 			if err == nil || err == io.EOF || dc.KindOf(err) != dc.Unavailable {
 				return text, err
 			}
 			retry.Sleep(ctx, retryPause)
 			return nil, ctx.Err()
-		}), nil
+		}, synth.At(&at)), err
 	}})
 }
 

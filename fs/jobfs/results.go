@@ -46,38 +46,42 @@ type resultOutput struct {
 
 // A resultReader reports each task of a job once, when it has ended for good. It reads only the tasks that events name.
 // It scans all of them when it has missed events, and at the end, since tasks that never started have no event.
+// The exported fields are its position.
 type resultReader struct {
 	job      *job
-	reported map[uint32]bool
-	event    uint64 // the next to read
+	Reported map[uint32]bool
+	Event    uint64 // the next to read
 	looked   time.Time
 
-	named    []uint32 // tasks to read, ascending
-	scanning bool
-	from     uint32 // of the scan
-	ended    bool
+	Named    []uint32 // tasks to read, ascending
+	Scanning bool
+	From     uint32 // of the scan
+	Ended    bool
 }
 
-func (j *job) results() func(context.Context) ([]byte, error) {
-	return (&resultReader{job: j, reported: map[uint32]bool{}, event: 1}).next
+func (j *job) results(ctx context.Context, r *resultReader) ([]byte, error) {
+	if r.job = j; r.Reported == nil {
+		r.Reported, r.Event = map[uint32]bool{}, 1
+	}
+	return r.next(ctx)
 }
 
 // next changes nothing if it fails, so that it can be called again.
 func (r *resultReader) next(ctx context.Context) ([]byte, error) {
 	switch {
-	case r.scanning:
-		text, tasks, err := r.page(ctx, r.from, resultsPage)
-		if r.scanning = err != nil || len(tasks) == resultsPage; len(tasks) > 0 {
-			r.from = tasks[len(tasks)-1].Index + 1
+	case r.Scanning:
+		text, tasks, err := r.page(ctx, r.From, resultsPage)
+		if r.Scanning = err != nil || len(tasks) == resultsPage; len(tasks) > 0 {
+			r.From = tasks[len(tasks)-1].Index + 1
 		}
 		return text, err
-	case r.ended:
+	case r.Ended:
 		return nil, io.EOF
-	case len(r.named) > 0:
-		n, _ := slices.BinarySearch(r.named, r.named[0]+resultsPage)
-		text, _, err := r.page(ctx, r.named[0], int(r.named[n-1]-r.named[0])+1)
+	case len(r.Named) > 0:
+		n, _ := slices.BinarySearch(r.Named, r.Named[0]+resultsPage)
+		text, _, err := r.page(ctx, r.Named[0], int(r.Named[n-1]-r.Named[0])+1)
 		if err == nil {
-			r.named = r.named[n:]
+			r.Named = r.Named[n:]
 		}
 		return text, err
 	}
@@ -87,31 +91,31 @@ func (r *resultReader) next(ctx context.Context) ([]byte, error) {
 func (r *resultReader) awaitEvents(ctx context.Context) error {
 	time.Sleep(resultsPause - time.Since(r.looked))
 	jobs := r.job.room.jobs
-	now, err := jobs.Await(ctx, r.job.id, r.event)
-	r.looked, r.from = time.Now(), 0
+	now, err := jobs.Await(ctx, r.job.id, r.Event)
+	r.looked, r.From = time.Now(), 0
 	switch {
 	case err != nil:
 		return err
 	case now.Ended():
-		r.scanning, r.ended = true, true
+		r.Scanning, r.Ended = true, true
 		return nil
-	case now.Events < r.event:
+	case now.Events < r.Event:
 		return nil
 	}
-	batches, _, err := jobs.Events(ctx, r.job.id, r.event)
-	if len(batches) > 0 && batches[0].Number > r.event {
-		r.scanning, r.event = true, now.Events+1
+	batches, _, err := jobs.Events(ctx, r.job.id, r.Event)
+	if len(batches) > 0 && batches[0].Number > r.Event {
+		r.Scanning, r.Event = true, now.Events+1
 		return nil
 	}
 	for _, batch := range batches {
-		r.event = batch.Number + 1
+		r.Event = batch.Number + 1
 		for _, e := range batch.Events {
 			if e.What == "exited" || e.What == "lost" {
-				r.named = append(r.named, uint32(e.Task))
+				r.Named = append(r.Named, uint32(e.Task))
 			}
 		}
 	}
-	slices.Sort(r.named)
+	slices.Sort(r.Named)
 	return err
 }
 
@@ -125,7 +129,7 @@ func (r *resultReader) page(ctx context.Context, from uint32, limit int) ([]byte
 	var readers errgroup.Group
 	readers.SetLimit(resultReaders)
 	for i, t := range tasks {
-		if !t.Active() && t.State != work.Task_PENDING && !r.reported[t.Index] {
+		if !t.Active() && t.State != work.Task_PENDING && !r.Reported[t.Index] {
 			readers.Go(func() error {
 				lines[i] = task{r.job, t.Index}.result(ctx, t, nodes[t.Node])
 				return ctx.Err()
@@ -137,7 +141,7 @@ func (r *resultReader) page(ctx context.Context, from uint32, limit int) ([]byte
 	}
 	for i, t := range tasks {
 		if lines[i] != nil {
-			r.reported[t.Index] = true
+			r.Reported[t.Index] = true
 		}
 	}
 	return slices.Concat(lines...), tasks, nil

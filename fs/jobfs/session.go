@@ -40,7 +40,8 @@ func (f sessionFile) Parallel() bool { return true }
 func (f sessionFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	switch flags & unix.O_ACCMODE {
 	case unix.O_RDONLY:
-		return synth.NewStreamHandle(synth.Bytes([]byte(sessionUsage))), nil
+		usage := func(context.Context, uint32) (synth.Source, error) { return synth.Bytes([]byte(sessionUsage)), nil }
+		return synth.Stream(f.key, synth.StreamSpec{Open: usage}).Open(ctx, flags)
 	case unix.O_WRONLY:
 		return nil, dc.Errorf(dc.Invalid, "session", f.task.job.record.Name, "open the file for reading and writing")
 	}

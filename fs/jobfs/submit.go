@@ -36,11 +36,12 @@ func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error
 	}
 	if who.Job == "" && who.Groups == nil {
 		who.Groups = synth.Groups(who.PID)
+		synth.KeepGroups(ctx, who.Groups)
 	}
 	r, writers := s.room, synth.NewWriters(ctx)
 	return synth.Clone(s.Key(), synth.CloneSpec{
 		Usage: newUsage,
-		Wrote: writers.Wrote,
+		Wrote: writers.Wrote, Writers: writers,
 		Validate: func(ctx context.Context, spec []byte) error {
 			if writers.Closed(ctx) {
 				return r.refused.note(ctx, spec, writerKilled())

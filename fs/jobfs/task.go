@@ -45,7 +45,7 @@ func (j *job) findTask(ctx context.Context, k string, index uint32) (synth.Node,
 		{Name: "stack", Node: t.sight(k+"/stack", work.Look_STACK)},
 		{Name: "stderr", Node: t.output(k+"/stderr", work.Look_STDERR)},
 		{Name: "stdout", Node: t.output(k+"/stdout", work.Look_STDOUT)},
-		{Name: "wait", Node: stream(k+"/wait", t.wait)},
+		{Name: "wait", Node: stream(k+"/wait", synth.Attr{}, t.wait)},
 	}...)...), nil
 }
 
@@ -189,20 +189,17 @@ func (t task) usage(ctx context.Context) ([]synth.Pair, error) {
 }
 
 // wait blocks until the task will not run again.
-func (t task) wait() func(context.Context) ([]byte, error) {
-	next := uint64(0)
-	return func(ctx context.Context) ([]byte, error) {
-		j, err := t.job.room.jobs.Await(ctx, t.job.id, next)
-		if err != nil {
-			return nil, err
-		}
-		now, _, err := t.read(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if next = j.Events + 1; now.Active() || now.State == work.Task_PENDING {
-			return nil, nil
-		}
-		return fmt.Appendln(nil, work.Word(now.State), "exit", cmp.Or(exitOf(now), "-")), io.EOF
+func (t task) wait(ctx context.Context, next *uint64) ([]byte, error) {
+	j, err := t.job.room.jobs.Await(ctx, t.job.id, *next)
+	if err != nil {
+		return nil, err
 	}
+	now, _, err := t.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if *next = j.Events + 1; now.Active() || now.State == work.Task_PENDING {
+		return nil, nil
+	}
+	return fmt.Appendln(nil, work.Word(now.State), "exit", cmp.Or(exitOf(now), "-")), io.EOF
 }

@@ -55,11 +55,8 @@ func query(s *service.Service) synth.File {
 			if err != nil {
 				return nil, err
 			}
-			search, err := s.Begin(ctx, q)
-			if err != nil {
-				return nil, dc.Wrap(err, "query", synth.PathOf(ctx, queryKey))
-			}
-			return synth.Pipe(ctx, search.Print), nil
+			src, err := answer(ctx, s, func(ctx context.Context) (*service.Search, error) { return s.Begin(ctx, q) })
+			return src, dc.Wrap(err, "query", synth.PathOf(ctx, queryKey))
 		},
 	})
 }

@@ -2,11 +2,13 @@ package logfs
 
 import (
 	"context"
+	"encoding/json"
 	"sync/atomic"
 	"syscall"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/logs/service"
 )
 
@@ -49,6 +51,10 @@ func (f *file) Stat(ctx context.Context) (a synth.Attr, err error) {
 }
 
 func (f *file) Open(ctx context.Context, flags uint32) (_ synth.Handle, err error) {
+	saved, _, err := synth.Resumed[savedHandle](ctx)
+	if err != nil {
+		return nil, err
+	}
 	h := &handle{}
 	if writes(flags) {
 		if f.key != allKey {
@@ -57,11 +63,19 @@ func (f *file) Open(ctx context.Context, flags uint32) (_ synth.Handle, err erro
 		if h.writer, err = f.s.NewWriter(ctx); err != nil {
 			return nil, err
 		}
+		h.writer.Continue(saved.Unfinished)
 	}
 	if f.opened.Store(true); flags&syscall.O_ACCMODE == syscall.O_WRONLY {
 		return h, nil
 	}
 	v := f.view.Load()
+	if saved.Reader != nil {
+		if v, h.reader, err = f.s.ResumeReader(ctx, f.node, f.job, *saved.Reader); err != nil {
+			return nil, err
+		}
+		f.view.CompareAndSwap(nil, v)
+		return h, nil
+	}
 	if v == nil || !v.Serves(ctx) { // another user gets here through /proc/PID/fd
 		if v, err = f.s.NewView(ctx, f.node, f.job); err != nil {
 			return nil, err
@@ -123,3 +137,23 @@ func (h *handle) Release() {
 		h.reader.Close()
 	}
 }
+
+type savedHandle struct {
+	Reader     *service.SavedReader `json:",omitempty"`
+	Unfinished []byte               `json:",omitempty"`
+}
+
+func (h *handle) Suspend(context.Context) (json.RawMessage, error) {
+	var saved savedHandle
+	if h.reader != nil {
+		saved.Reader = new(h.reader.Save())
+		h.reader.Close()
+		h.reader = nil
+	}
+	if h.writer != nil {
+		saved.Unfinished = h.writer.Unfinished()
+	}
+	return handover.Marshal(saved)
+}
+
+func (h *handle) Reopenable() bool { return h.reader == nil && h.writer != nil && h.writer.Idle() }

@@ -3,10 +3,12 @@ package logfs
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/logs/service"
 )
 
@@ -49,12 +51,26 @@ func tail(s *service.Service) synth.File {
 		if writes(flags) {
 			return nil, errReadOnly(ctx, tailKey)
 		}
-		search, err := s.Tail(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return synth.Pipe(ctx, search.Print), nil
+		return answer(ctx, s, s.Tail)
 	}})
+}
+
+// answer prints the search that begin makes, or the rest of that of an earlier daemon.
+func answer(
+	ctx context.Context, s *service.Service, begin func(context.Context) (*service.Search, error),
+) (synth.Source, error) {
+	var search *service.Search
+	saved, resumed, err := synth.Resumed[service.SavedSearch](ctx)
+	if resumed {
+		search, err = s.Resume(ctx, saved)
+	} else if err == nil {
+		search, err = begin(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	position := func() (json.RawMessage, error) { return handover.Marshal(search.Save()) }
+	return synth.ResumablePipe(ctx, search.Print, position), nil
 }
 
 type root struct {

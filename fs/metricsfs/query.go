@@ -35,7 +35,7 @@ func queryFile(key string, m Metrics) synth.File {
 		return r, err
 	}
 	return synth.Clone(key, synth.CloneSpec{
-		Usage: usage, Question: true, Max: metrics.MaxQueryBytes,
+		Usage: usage, Question: true, Repeatable: true, Max: metrics.MaxQueryBytes,
 		Validate: func(_ context.Context, text []byte) error {
 			_, err := parse(text)
 			return err

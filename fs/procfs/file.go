@@ -45,8 +45,8 @@ func (p *processDir) snapshot(name string, mode uint32, fetch func(context.Conte
 			return content, dc.Wrap(err, "read", path)
 		}
 		h, err := synth.Value(path, synth.ValueSpec{Read: read}).Open(ctx, flags)
-		if err != nil {
-			return nil, err
+		if err != nil || synth.Reopened(ctx) {
+			return h, err
 		}
 		content, err := read(ctx)
 		if err != nil {

@@ -28,7 +28,7 @@ func control(c Cluster) synth.Dir {
 		return synth.Named{Name: name, Node: synth.Listing(controlKey+"/"+name, start)}
 	}
 	clone := synth.Clone(controlKey+"/query", synth.CloneSpec{
-		AsOpener: true, Question: true, Usage: queryUsage, Max: maxQueryBytes,
+		AsOpener: true, Question: true, Repeatable: true, Usage: queryUsage, Max: maxQueryBytes,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseQuery(request, c.HasNode)
 			return err

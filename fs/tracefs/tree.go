@@ -3,6 +3,7 @@ package tracefs
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/units"
 	"missingos/srv/trace"
@@ -181,17 +183,19 @@ func (r *report) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	if flags&unix.O_ACCMODE != unix.O_RDONLY {
 		return nil, dc.Errorf(dc.Denied, "open", r.key, "the file is read-only")
 	}
-	content, err := r.make(ctx)
-	if err != nil {
-		return nil, err
+	h, resumed, err := synth.Resumed[reportHandle](ctx)
+	if err == nil && !resumed {
+		h.Content, err = r.make(ctx)
 	}
-	return reportHandle{bytes.NewReader(content)}, nil
+	return h, err
 }
 
-type reportHandle struct{ content *bytes.Reader }
+type reportHandle struct{ Content []byte }
+
+func (h reportHandle) Suspend(context.Context) (json.RawMessage, error) { return handover.Marshal(h) }
 
 func (h reportHandle) Read(_ context.Context, dst []byte, off int64) (int, error) {
-	n, err := h.content.ReadAt(dst, off)
+	n, err := bytes.NewReader(h.Content).ReadAt(dst, off)
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}

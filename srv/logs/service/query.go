@@ -37,6 +37,10 @@ type Search struct {
 	spans []span
 	notes []note
 	done  func()
+
+	// What run has done, beside lowering the Limit of query.
+	narrowed bool             // spans begin with the Last lines
+	passed   map[string]int64 // by node: the key of the last line
 }
 
 // An output takes what a search finds. Its functions are called one at a time.
@@ -55,7 +59,7 @@ func (s *Service) Begin(ctx context.Context, q logs.Query) (*Search, error) {
 	if q.Node != "" && !s.HasNode(ctx, q.Node) {
 		return nil, dc.Errorf(dc.Invalid, "", "", "node=%.64q: there is no such node", q.Node)
 	}
-	search := &Search{s: s, query: q, began: s.env.Now()}
+	search := &Search{s: s, query: q, began: s.env.Now(), passed: map[string]int64{}}
 	if search.done, err = s.admitReader(who.UID); err != nil {
 		return nil, err
 	}
@@ -145,16 +149,16 @@ func (s *Service) Search(ctx context.Context, q logs.Query) (result logs.Result,
 
 func (q *Search) run(ctx context.Context, out output) error {
 	defer q.done()
-	if left, line := q.query.Limit, out.line; left > 0 {
-		out.line = func(node string, l *store.Line) error {
-			if err := line(node, l); err != nil {
-				return err
-			}
-			if left--; left == 0 {
-				return errEnough
-			}
-			return nil
+	line := out.line
+	out.line = func(node string, l *store.Line) error {
+		if err := line(node, l); err != nil {
+			return err
 		}
+		if q.passed[node] = l.Key; q.query.Limit == 1 {
+			return errEnough
+		}
+		q.query.Limit -= min(q.query.Limit, 1)
+		return nil
 	}
 	err := q.narrowToLast(ctx)
 	if err == nil {
@@ -178,7 +182,7 @@ func (q *Search) run(ctx context.Context, out output) error {
 
 // narrowToLast reads backwards to find where the newest lines begin. They are then read again, which needs no memory.
 func (q *Search) narrowToLast(ctx context.Context) error {
-	if q.query.Last == 0 {
+	if q.query.Last == 0 || q.narrowed {
 		return nil
 	}
 	req := requestOf(dcpb.LogReadRequest_LINES, q.query.Filter)
@@ -200,7 +204,7 @@ func (q *Search) narrowToLast(ctx context.Context) error {
 			sp.after = oldest[sp.Name] - 1
 		}
 	}
-	q.notes = append(q.notes, m.notes...)
+	q.notes, q.narrowed = append(q.notes, m.notes...), true
 	return nil
 }
 

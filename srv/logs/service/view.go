@@ -63,10 +63,14 @@ func (s *Service) NewView(ctx context.Context, node, job string) (*View, error) 
 	if err != nil {
 		return nil, err
 	}
+	return s.newView(who, filter), nil
+}
+
+func (s *Service) newView(who dc.Principal, filter logs.Filter) *View {
 	return &View{
 		s: s, who: who, filter: filter, turn: make(chan struct{}, 1),
 		ends: map[string]int64{}, copies: map[string]*store.Snapshot{}, missing: map[string]bool{},
-	}, nil
+	}
 }
 
 // Estimate is the size that a new View would have, counting only nodes that answer at once. In a large cluster it is 0,

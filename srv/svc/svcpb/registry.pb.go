@@ -9,13 +9,14 @@
 package svcpb
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	work "missingos/srv/dc/work"
 	dcpb "missingos/srv/dcpb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -434,18 +435,21 @@ func file_registry_proto_rawDescGZIP() []byte {
 	return file_registry_proto_rawDescData
 }
 
-var file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
-var file_registry_proto_goTypes = []any{
-	(*AnnounceRequest)(nil), // 0: dc.svc.v1.AnnounceRequest
-	(*Entry)(nil),           // 1: dc.svc.v1.Entry
-	(*AnnounceReply)(nil),   // 2: dc.svc.v1.AnnounceReply
-	(*Refusal)(nil),         // 3: dc.svc.v1.Refusal
-	(*FindRequest)(nil),     // 4: dc.svc.v1.FindRequest
-	(*FindReply)(nil),       // 5: dc.svc.v1.FindReply
-	(*dcpb.Header)(nil),     // 6: dc.v1.Header
-	(*dcpb.Principal)(nil),  // 7: dc.v1.Principal
-	(*work.Endpoint)(nil),   // 8: dc.work.v1.Endpoint
-}
+var (
+	file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+	file_registry_proto_goTypes  = []any{
+		(*AnnounceRequest)(nil), // 0: dc.svc.v1.AnnounceRequest
+		(*Entry)(nil),           // 1: dc.svc.v1.Entry
+		(*AnnounceReply)(nil),   // 2: dc.svc.v1.AnnounceReply
+		(*Refusal)(nil),         // 3: dc.svc.v1.Refusal
+		(*FindRequest)(nil),     // 4: dc.svc.v1.FindRequest
+		(*FindReply)(nil),       // 5: dc.svc.v1.FindReply
+		(*dcpb.Header)(nil),     // 6: dc.v1.Header
+		(*dcpb.Principal)(nil),  // 7: dc.v1.Principal
+		(*work.Endpoint)(nil),   // 8: dc.work.v1.Endpoint
+	}
+)
+
 var file_registry_proto_depIdxs = []int32{
 	6, // 0: dc.svc.v1.AnnounceRequest.header:type_name -> dc.v1.Header
 	1, // 1: dc.svc.v1.AnnounceRequest.entries:type_name -> dc.svc.v1.Entry
