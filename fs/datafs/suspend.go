@@ -106,7 +106,8 @@ func textOf(err error) string {
 }
 
 // PrepareRestart comes first in a planned restart, while the mount is served. It has the mapped files written back and
-// read again, so that their pages have twins when other nodes can write unnoticed.
+// read again, so that their pages have twins when other nodes can write unnoticed. It leaves large ones alone:
+// nothing ends the write-back of their pages, which could outlast the stop.
 func (f *FS) PrepareRestart(ctx context.Context) {
 	f.restarting.Store(true)
 	f.mu.Lock()
@@ -115,11 +116,13 @@ func (f *FS) PrepareRestart(ctx context.Context) {
 	if files = slices.DeleteFunc(files, func(n *inode) bool { return !n.mappable.Load() }); len(files) == 0 {
 		return
 	}
-	mapped := sharedMappings()
+	mapped, room := sharedMappings(), int64(maxTwinBytes)
 	for _, n := range files {
-		if !mapped[n.ino] || ctx.Err() != nil {
+		size := n.attr().Size
+		if !mapped[n.ino] || size > room || ctx.Err() != nil {
 			continue
 		}
+		room -= size
 		n.shared.Store(true)
 		if err := cmp.Or(n.catchUp(ctx), n.dropPages(ctx)); err != nil {
 			f.cfg.Log.Warn("cannot write a mapped file back before the restart", "inode", uint64(n.ino), "err", err)
