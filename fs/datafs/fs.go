@@ -50,7 +50,7 @@ type Config struct {
 	// SpillDir is a directory on a local disk, for copies of mapped pages. Default: os.TempDir.
 	SpillDir string
 	// Shim is the command of dc-shim. It is needed if a keeper holds the mount: see package selfcall.
-	Shim []string
+	Shim *[]string
 	// Inherited is what the previous daemon has left at a planned restart. Optional.
 	Inherited *handover.State
 }

@@ -49,7 +49,7 @@ const pagesName = ".dc-pages-"
 func (f *FS) startThread(ctx context.Context, t *mountThread) {
 	ready := make(chan struct{})
 	t.calls = make(chan mountCall)
-	if len(f.cfg.Shim) > 0 {
+	if f.cfg.Shim != nil && len(*f.cfg.Shim) > 0 {
 		f.done.Go(func() { f.forwardCalls(ctx, t) })
 		return
 	}
@@ -70,7 +70,7 @@ func (f *FS) forwardCalls(ctx context.Context, t *mountThread) {
 	defer stop()
 	forward := func(call selfcall.Call) (err error) {
 		if child == nil {
-			if child, err = selfcall.Start(f.cfg.Shim); err != nil {
+			if child, err = selfcall.Start(*f.cfg.Shim); err != nil {
 				return err
 			}
 			f.door.Own(child.Thread())

@@ -80,7 +80,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker, Format013: new(env.Format013), SpillDir: env.Dir,
-		Shim: b.core.Keeper, Inherited: env.Inherited,
+		Shim: new(b.core.Keeper), Inherited: env.Inherited,
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	if err != nil {
