@@ -198,6 +198,7 @@ func (s *Served) Close() (left []byte) {
 	if r := s.mounted.restart.Load(); r != nil && c.connected() {
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
 		defer cancel()
+		s.mounted.leftTasks.Store(true)
 		s.state.Saved, s.state.Handles = "task "+rand.Text(), nil
 		if err := s.service.suspend(ctx, r.next, s.state.Saved); err != nil {
 			s.mounted.log.Warn("cannot keep the open files of a task", "err", err)

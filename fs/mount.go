@@ -93,6 +93,7 @@ type Mounted struct {
 
 	suspended chan struct{}           // closed by Suspend
 	restart   atomic.Pointer[restart] // set by BeginRestart
+	leftTasks atomic.Bool             // a task's connection has been suspended
 	ties      sync.Map                // the *ties of the tasks' connections, as keys
 
 	firstHandle uint64 // lower numbers were given out by an earlier daemon
@@ -297,11 +298,12 @@ func prepare(path string, log *slog.Logger) (string, error) {
 		if !at.Ours() {
 			return "", dc.Errorf(dc.Busy, "mount", path, "a file system of type %s (%s) is mounted there; choose another mount point", at.Type, at.Source)
 		}
-		if alive(path) {
+		// The keeper of another node's directory does not answer either, but it gives up.
+		if alive(path, dc.JobRestartLease+probeTimeout) {
 			return "", dc.Errorf(dc.Busy, "mount", path, "a running daemon is mounted there; stop it first, or choose another mount point")
 		}
 		log.Info("removing the stale mount of a daemon that is gone", "path", path)
-		if err := mounts.Unmount(path, true); err != nil {
+		if err := mounts.Remove(path, at.Connection); err != nil {
 			return "", dc.Errorf(dc.Busy, "mount", path, "the mount of a daemon that is gone cannot be removed: %w; try: fusermount3 -uz %s", err, path)
 		}
 	}
@@ -341,13 +343,13 @@ func emptyDir(path string) error {
 }
 
 // alive tells a live mount from one whose daemon is gone, which answers ENOTCONN at once. A daemon that does not answer lives.
-func alive(path string) bool {
+func alive(path string, patience time.Duration) bool {
 	answer := make(chan error, 1)
 	go func() {
 		var st unix.Statx_t
 		answer <- unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_FORCE_SYNC, unix.STATX_MODE, &st)
 	}()
-	timer := time.NewTimer(probeTimeout)
+	timer := time.NewTimer(patience)
 	defer timer.Stop()
 	select {
 	case err := <-answer:

@@ -9,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/mounts"
 	"missingos/fs/synth"
 	"missingos/srv/dc/handover"
 )
@@ -64,6 +65,11 @@ func (m *Mounted) Suspend(ctx context.Context) error {
 	<-m.done
 	m.log.Info("left the mount to the next daemon", "path", m.path, "open_files_kept", err == nil)
 	return err
+}
+
+// UnmountIfUnused follows [Mounted.Suspend]. It removes the mount, and returns true, unless that would disturb a program.
+func (m *Mounted) UnmountIfUnused() bool {
+	return !m.leftTasks.Load() && m.own.connection.files.Load() <= 0 && mounts.UnmountIfUnused(m.path, m.device.Connection)
 }
 
 // A service is a connection with the servers behind it: the node's own mount, or a task's.

@@ -9,7 +9,7 @@ func RemoveStale(path string) error {
 		return err
 	}
 	at, ok, err := mounts.At(path)
-	if err != nil || !ok || !at.Ours() || alive(path) {
+	if err != nil || !ok || !at.Ours() || alive(path, probeTimeout) {
 		return err
 	}
 	return mounts.Unmount(path, true)

@@ -36,6 +36,7 @@ func runService(signalled context.Context, delegated bool, cfg node.Config) (err
 		}
 	}
 	if !systemd.Supervised() {
+		cfg.UnmountUnused = true // nothing tells whether SIGTERM is followed by a start
 		return runNode(signalled, cfg)
 	}
 	warn(systemd.Status("opening " + cfg.Dir))
@@ -73,8 +74,8 @@ func cleanup(args []string, stderr io.Writer) error {
 		err = driver.ReleaseControllers()
 	}
 	// systemd sets the variable for ExecStopPost=, and starts the next daemon unless it is stopping the unit.
-	if os.Getenv("SERVICE_RESULT") == "" || systemd.Stops() {
-		err = errors.Join(err, node.EndKeptMount(f.dir))
+	if byHand := os.Getenv("SERVICE_RESULT") == ""; byHand || systemd.Stops() {
+		err = errors.Join(err, node.EndKeptMount(f.dir, !byHand))
 	}
 	if err = errors.Join(err, node.RemoveStaleMount(f.dir, f.mount)); err != nil {
 		return fmt.Errorf("clean up: %w", err)

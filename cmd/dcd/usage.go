@@ -11,9 +11,9 @@ usage:
   dcd restore --from DEST       create a new cluster with the content of a backup; see "dcd restore --help"
   dcd recover [flags]           make a cluster out of the survivors of a lost majority; see "dcd recover --help"
   dcd reset-admin [flags]       make an administrator after all their keys are lost; see "dcd reset-admin --help"
-  dcd cleanup [--dir D]         remove the mount of a daemon that has ended; the systemd unit runs it after every stop,
-                                and it then leaves the mount to a daemon that follows, and prepares the tasks' cgroups
-                                for that one unless --keep-limits is given
+  dcd cleanup [--dir D]         remove a killed daemon's mount, unless programs wait on it for the next daemon; the
+                                systemd unit runs it after every stop, and it then also prepares the tasks' cgroups for
+                                the next daemon, unless --keep-limits is given
   dcd version                   print the version
 
 flags of init, join and run:

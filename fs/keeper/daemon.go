@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/internal/mounts"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
@@ -120,8 +121,8 @@ func (k *Keeper) Leave(state *handover.State) (err error) {
 
 // An Earlier is the keeper of an earlier daemon.
 type Earlier struct {
-	conn *shim.Conn
-	pid  int
+	conn  *shim.Conn
+	hello message
 }
 
 func dial(dir string) (fd int, err error) {
@@ -148,8 +149,7 @@ func Find(dir string) (*Earlier, error) {
 		return nil, err
 	}
 	e := &Earlier{conn: shim.NewConn(fd)}
-	hello, _, err := e.receive()
-	if e.pid = hello.PID; err == nil {
+	if e.hello, _, err = e.receive(); err == nil {
 		return e, nil
 	}
 	if _ = e.conn.Close(); errors.Is(err, io.EOF) { // it has just given up
@@ -207,13 +207,19 @@ func (e *Earlier) Quit() {
 	e.awaitExit()
 }
 
+// UnmountIfAbandoned removes the mount of a daemon that has crashed, and returns true, unless something uses it.
+func (e *Earlier) UnmountIfAbandoned() bool {
+	m := e.hello.Mount
+	return !e.hello.Planned && m != nil && mounts.UnmountIfUnused(m.Path, m.Connection)
+}
+
 // Close leaves the keeper to another daemon.
 func (e *Earlier) Close() error { return e.conn.Close() }
 
 // awaitExit also reaps the keeper, which is a child of a daemon that has executed itself again.
 func (e *Earlier) awaitExit() {
 	defer e.conn.Close()
-	pidfd, err := unix.PidfdOpen(e.pid, 0)
+	pidfd, err := unix.PidfdOpen(e.hello.PID, 0)
 	if _, _, ended := e.receive(); err == nil && errors.Is(ended, io.EOF) {
 		_ = unix.Waitid(unix.P_PIDFD, pidfd, nil, unix.WEXITED, nil)
 	}

@@ -42,9 +42,11 @@ const (
 type message struct {
 	Op    string
 	Name  string `json:",omitempty"` // of opDescriptor
-	Mount *Mount `json:",omitempty"` // of opMount
+	Mount *Mount `json:",omitempty"` // of opMount and opHello
 	Dir   []byte `json:",omitempty"` // of the first opMount: the node's directory
-	PID   int    `json:",omitempty"` // of opHello
+	// Planned, of opHello, says that there is a state.
+	Planned bool `json:",omitempty"`
+	PID     int  `json:",omitempty"` // of opHello
 }
 
 // A Mount describes a mount to the daemon that takes it over.
@@ -193,7 +195,7 @@ func (h *held) awaitSuccessor(mount message, fds []int) (quit bool) {
 
 // talk answers a successor, and returns opTake or opQuit if it has got that far.
 func (h *held) talk(successor *shim.Conn, mount message, fds []int) (last string) {
-	err := successor.Send(message{Op: opHello, PID: os.Getpid()})
+	err := successor.Send(message{Op: opHello, PID: os.Getpid(), Mount: mount.Mount, Planned: h.state != nil})
 	for err == nil {
 		var m message
 		switch _, err = successor.Receive(&m); m.Op {

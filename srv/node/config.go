@@ -101,6 +101,8 @@ type Config struct {
 	CheckInstalled func(context.Context) (version string, err error)
 	// Report, if set, is given a line about the node's state: first when Start is done, and then whenever it changes.
 	Report func(status string)
+	// UnmountUnused says that a stop with ErrRestart may well be final, so the mount stays only if something uses it.
+	UnmountUnused bool
 	// Reload makes Run return ErrReexec if the installed binary passes CheckInstalled, whatever other nodes do.
 	Reload <-chan os.Signal
 	// StopTimeout bounds a clean end. 0 means 20 seconds.

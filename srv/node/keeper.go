@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"missingos/fs"
 	"missingos/fs/keeper"
@@ -21,6 +22,8 @@ type keeping struct {
 	inherited *handover.State
 	table     *handover.Table
 	next      atomic.Pointer[handover.State] // set when a planned restart has begun
+
+	unmountUnused bool // see Config.UnmountUnused
 
 	// stop ends the loop that keeps a keeper running, and returns that keeper, if any. It is nil without a mount.
 	stop    func() *keeper.Keeper
@@ -173,7 +176,13 @@ func (n *Node) leaveKeeper(context.Context) (err error) {
 	if k.earlier != nil { // this daemon has not got as far as the mount
 		err = k.earlier.Close()
 	}
-	if k.current != nil {
+	if k.current != nil && k.unmountUnused && n.mounted.Load().UnmountIfUnused() {
+		n.log.Info("unmounted, since nothing uses the mount", "path", n.mountPath())
+		k.current.Stop()
+		for _, fd := range k.next.Load().TakeDescriptors() {
+			_ = unix.Close(fd)
+		}
+	} else if k.current != nil {
 		err = k.current.Leave(k.next.Load())
 	}
 	if k.table != nil {

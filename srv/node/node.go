@@ -480,6 +480,7 @@ func Run(ctx context.Context, cfg Config) error {
 	select {
 	case <-ctx.Done():
 		n.keepTasks = errors.Is(context.Cause(ctx), ErrRestart)
+		n.keeping.unmountUnused = n.cfg.UnmountUnused
 		n.log.Info("stopping", "tasks_stay", n.keepTasks)
 	case err = <-n.ended:
 		n.keepTasks = errors.Is(err, ErrReexec)

@@ -1,8 +1,6 @@
 package node
 
 import (
-	"errors"
-
 	"missingos/fs"
 	"missingos/fs/keeper"
 	"missingos/srv/dc"
@@ -21,8 +19,9 @@ func RemoveStaleMount(dir, mount string) error {
 	return fs.RemoveStale(cfg.Mount)
 }
 
-// EndKeptMount removes the mount that a keeper holds for the next daemon of dir. It does nothing while a daemon runs.
-func EndKeptMount(dir string) error {
+// EndKeptMount removes the mount that a keeper holds for the next daemon of dir. Without force it removes only that of a
+// daemon that has crashed, and only if nothing uses it. It does nothing while a daemon runs.
+func EndKeptMount(dir string, force bool) error {
 	if !keeper.Runs(dir) {
 		return nil
 	}
@@ -32,5 +31,14 @@ func EndKeptMount(dir string) error {
 	} else if err != nil {
 		return err
 	}
-	return errors.Join(keeper.Quit(dir), lock.Close())
+	defer lock.Close()
+	earlier, err := keeper.Find(dir)
+	switch {
+	case earlier == nil:
+		return err
+	case force || earlier.UnmountIfAbandoned():
+		earlier.Quit()
+		return nil
+	}
+	return earlier.Close()
 }

@@ -68,10 +68,17 @@ func Unmount(path string, lazy bool) error {
 
 // Remove unmounts path lazily, if that connection is still mounted there.
 func Remove(path, connection string) error {
-	if now, ok := ConnectionAt(path); !ok || now != connection {
+	mounted := func() bool {
+		now, ok := ConnectionAt(path)
+		return ok && now == connection
+	}
+	if !mounted() {
 		return nil
 	}
-	return Unmount(path, true)
+	if err := Unmount(path, true); err != nil && mounted() { // or another process was quicker
+		return err
+	}
+	return nil
 }
 
 // fusermount is the set-uid program that mounts for ordinary users.

@@ -3,6 +3,7 @@ package mounts
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 
 	"missingos/srv/dc"
@@ -14,6 +15,7 @@ const Name = "dc"
 // An Entry is a line of /proc/self/mountinfo, proc(5).
 type Entry struct {
 	Connection string // the number of its connection, for FUSE
+	Root       string // the directory of the file system that is mounted
 	Path       string
 	Type       string
 	Source     string
@@ -42,8 +44,11 @@ func parseEntry(line string) (Entry, bool) {
 	if !ok || len(front) < 5 || len(back) < 2 {
 		return Entry{}, false
 	}
-	_, minor, _ := strings.Cut(front[2], ":")
-	return Entry{minor, unescape.Replace(front[4]), back[0], unescape.Replace(back[1])}, true
+	major, minor, _ := strings.Cut(front[2], ":")
+	if major != "0" { // as for all FUSE mounts
+		minor = front[2]
+	}
+	return Entry{minor, front[3], unescape.Replace(front[4]), back[0], unescape.Replace(back[1])}, true
 }
 
 var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
@@ -52,4 +57,32 @@ var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\13
 func ConnectionAt(path string) (number string, ok bool) {
 	at, ok, err := At(path)
 	return at.Connection, ok && err == nil && at.Ours()
+}
+
+// UnmountIfUnused unmounts a connection from path, unless a process has a file or directory of that mount open or is in
+// a call on it, or the connection has a bind mount.
+func UnmountIfUnused(path, connection string) bool {
+	now, ok := ConnectionAt(path)
+	return ok && now == connection && !isBound(path, connection) && Unmount(path, false) == nil
+}
+
+// isBound looks for bind mounts, which do not make a mount busy. In other mount namespaces it counts only those of
+// subdirectories, since every new namespace has a copy of the whole mount.
+func isBound(path, connection string) bool {
+	processes, _ := filepath.Glob("/proc/[0-9]*")
+	seen := map[string]bool{}
+	for i, dir := range append([]string{"/proc/self"}, processes...) {
+		namespace, _ := os.Readlink(dir + "/ns/mnt")
+		if seen[namespace] {
+			continue
+		}
+		seen[namespace] = true
+		table, _ := os.ReadFile(dir + "/mountinfo") // the process may have ended
+		for line := range strings.Lines(string(table)) {
+			if e, _ := parseEntry(line); e.Connection == connection && (e.Root != "/" || i == 0 && e.Path != path) {
+				return true
+			}
+		}
+	}
+	return false
 }
