@@ -208,3 +208,24 @@ func TestTheLoginFileIsResumedForItsOpener(t *testing.T) {
 	s.Restart()
 	s.Want(`echo >&3; cat <&3`, "bash")
 }
+
+func TestALongCommandFailsInsteadOfHoldingUpARestart(t *testing.T) {
+	var done journal
+	commands := []synth.Command{
+		{Name: "short", Do: func(context.Context, []string) error { done.add("short"); return nil }},
+		{Name: "long", Do: func(ctx context.Context, _ []string) error {
+			done.add("long")
+			<-ctx.Done()
+			return ctx.Err()
+		}},
+	}
+	s := restarttest.NewShell(t, "x", func() synth.Dir {
+		return synth.Static("x", synth.Named{Name: "ctl", Node: synth.Ctl("x/ctl", synth.CtlSpec{
+			Commands: commands, Long: "long",
+		})}, synth.Named{Name: "done", Node: synth.Value("x/done", synth.ValueSpec{Read: done.read})})
+	})
+	s.Want(`exec 3< done; printf 'short\nlong\n' > $TMP/lines; cat $TMP/lines > ctl 2> $TMP/error &
+		await 'grep -q long done'`, "")
+	s.Restart()
+	s.Want(`wait; cat $TMP/error - <&3`, "cat: write error: Input/output error\nshort,long")
+}

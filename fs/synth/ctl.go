@@ -10,9 +10,11 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/strict"
 )
 
@@ -43,7 +45,7 @@ type CtlSpec struct {
 	// their own, because the kernel would let only its owner write it.
 	AdminPath string
 	// Long names a command that may take any time. Its ctx has no deadline, and ends when a signal asks the caller to
-	// stop.
+	// stop, or soon after the daemon has begun to.
 	Long string
 }
 
@@ -111,8 +113,31 @@ func (h *ctlHandle) mayTakeLong(data []byte) bool {
 	return h.ctl.s.Long != "" && bytes.Contains(data, []byte(h.ctl.s.Long))
 }
 
+// longGrace is how long a long command goes on while the daemon stops. All other calls on the mount wait for it.
+const longGrace = 3 * time.Second
+
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	defer beginChange(ctx)()
+	if !h.mayTakeLong(data) {
+		return h.write(ctx, data)
+	}
+	long, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for !Stopping(long) && retry.Sleep(long, stopSignalPoll) {
+		}
+		retry.Sleep(long, longGrace)
+		cancel()
+	}()
+	n, err := h.write(long, data)
+	if err != nil && long.Err() != nil && Stopping(ctx) { // after EINTR the next daemon would run all lines again
+		return 0, dc.Errorf(dc.Unavailable, "write", h.ctl.path(ctx),
+			"the command was ended because the node's daemon is stopping, and may have taken effect (%v)", err)
+	}
+	return n, err
+}
+
+func (h *ctlHandle) write(ctx context.Context, data []byte) (int, error) {
 	text, err := strict.Text(data)
 	if err != nil {
 		h.cut.Store(h.ctl.s.WholeLines)
