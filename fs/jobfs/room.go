@@ -9,6 +9,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/work"
 )
 
@@ -34,6 +35,25 @@ type Users struct {
 
 // NewWithUsers is New for a cluster that may have users of its own.
 func NewWithUsers(jobs *client.Jobs, archive Archive, users Users) synth.Dir {
+	return NewTree(jobs, archive, users, nil).Root()
+}
+
+// A Tree is /dc/jobs with what outlives a planned restart beside its open files.
+type Tree struct{ room *room }
+
+// Root returns the top directory.
+func (t Tree) Root() synth.Dir { return t.room }
+
+// Suspend follows that of the mount. Without next it does nothing.
+func (t Tree) Suspend(next *handover.State) error {
+	if next == nil {
+		return nil
+	}
+	return handover.Put(next, unlinkersName, t.room.unlinked.list())
+}
+
+// NewTree is [NewWithUsers] for a daemon that may follow another.
+func NewTree(jobs *client.Jobs, archive Archive, users Users, inherited *handover.State) Tree {
 	r := &room{
 		jobs: jobs, archive: archive, users: users, refused: newRefusals(),
 		unlinked: unlinkers{since: map[uint32]time.Time{}},
@@ -44,7 +64,11 @@ func NewWithUsers(jobs *client.Jobs, archive Archive, users Users) synth.Dir {
 		{Name: "plan", Node: synth.Clone(base+"/plan", r.planning())},
 		{Name: "rejected", Node: value(base+"/rejected", r.refused.read)},
 	}
-	return r
+	processes, _ := handover.Take[[]uint32](inherited, unlinkersName)
+	for _, process := range processes {
+		r.unlinked.add(process)
+	}
+	return Tree{r}
 }
 
 type room struct {
@@ -64,7 +88,7 @@ func (r *room) Attr(context.Context) (synth.Attr, error) {
 }
 
 func (r *room) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	if name == newName && r.unlinked.hasCaller(ctx) {
+	if name == newName && !synth.Reopened(ctx) && r.unlinked.hasCaller(ctx) {
 		return nil, dc.Errorf(dc.NotFound, "lookup", base+"/"+name, "")
 	}
 	if i := slices.IndexFunc(r.files, func(f synth.Named) bool { return f.Name == name }); i >= 0 {

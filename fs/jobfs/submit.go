@@ -3,6 +3,7 @@ package jobfs
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -110,6 +111,8 @@ func (r *room) newFile() newFile { return newFile{r.submission(base+"/"+newName,
 // hiddenFor is how long `new` stays hidden from a process that has removed it and does not create it.
 const hiddenFor = 5 * time.Second
 
+const unlinkersName = "jobs/unlinkers" // in the handover.State
+
 // unlinkers are the processes that have just removed `new`.
 type unlinkers struct {
 	mu    sync.Mutex
@@ -134,6 +137,13 @@ func (u *unlinkers) hasCaller(ctx context.Context) bool {
 	defer u.mu.Unlock()
 	u.expireLocked()
 	return len(u.since) > 0 && !u.since[synth.Process(ctx)].IsZero()
+}
+
+func (u *unlinkers) list() []uint32 {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.expireLocked()
+	return slices.Collect(maps.Keys(u.since))
 }
 
 func (u *unlinkers) expireLocked() {

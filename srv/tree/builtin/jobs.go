@@ -51,15 +51,16 @@ func (b *set) jobsTree() tree.Tree {
 		})
 		b.breakpoints.Service = service
 		kind := service.Kind()
-		dir := jobfs.NewWithUsers(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
+		files := jobfs.NewTree(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
 			return p.Job == "" && env.Auth.Rules().Decide(p, dc.VerbAdmin, "jobs", false).Allow
-		}})
+		}}, env.Inherited)
 		kind.UsesReserve = true
 		if len(b.core.Shim) > 0 {
 			b.tasks, err = b.newDriver(env)
 		}
 		return tree.Parts{
-			Dirs: map[string]synth.Dir{"jobs": dir}, Kinds: []replica.Kind{kind}, Guard: service.Guard(),
+			Dirs: map[string]synth.Dir{"jobs": files.Root()}, Kinds: []replica.Kind{kind}, Guard: service.Guard(),
+			Close: func(context.Context) error { return files.Suspend(env.Handover()) },
 			CheckFence: func(ctx context.Context, f dc.Fence) error {
 				if id, task, ok := work.ParseLockName(f.Lock); ok {
 					return b.jobs.RunsUnder(dc.WithPrincipal(ctx, dc.System(env.Node)), id, task, f.Token)
