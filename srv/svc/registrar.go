@@ -98,7 +98,9 @@ func (r *Registrar) Run(ctx context.Context) {
 		case <-settled:
 			settled = nil
 			r.remove(func(e *entry) bool { return e.unclaimed })
-			r.tellReplicas(ctx) // which then forget the list of the previous daemon
+			r.turn <- struct{}{} // a registration whose list was overtaken would fail
+			r.tellReplicas(ctx)  // which then forget the list of the previous daemon
+			<-r.turn
 		case <-r.changed:
 		case <-again:
 		case <-ctx.Done():
