@@ -18,7 +18,8 @@ func (t topic) tail() synth.File {
 	return synth.Stream(t.Key()+"/tail", synth.StreamSpec{
 		Attr: t.fileAttr(0o444),
 		Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
-			return t.answer(ctx, fetchRequest{from: position{offset: latest}, limit: math.MaxUint64, follow: true, raw: true})
+			r := fetchRequest{from: position{offset: latest}, limit: math.MaxUint64, follow: true, raw: true}
+			return t.answer(ctx, r)
 		},
 	})
 }

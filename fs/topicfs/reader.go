@@ -123,6 +123,8 @@ func (c group) newReader(ctx context.Context, f form, topic client.TopicSettings
 	if r.consumer.Prefetch = !f.single(); f.single() {
 		r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
 		r.consumer.LateAcks = r.noteAcks
+	} else {
+		r.consumer.HandsOut(*r.settings.Visibility)
 	}
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return r

@@ -21,8 +21,9 @@ type savedReader struct {
 	Framing    message.Framing
 	Partitions int
 	Consumer   client.SavedConsumer
-	LostAcks   int  `json:",omitempty"`
-	Stopped    bool `json:",omitempty"`
+	Task       uint32 `json:",omitempty"` // its holder
+	LostAcks   int    `json:",omitempty"`
+	Stopped    bool   `json:",omitempty"`
 
 	Current           client.TopicLease
 	Rest              []byte        `json:",omitempty"`
@@ -31,7 +32,7 @@ type savedReader struct {
 }
 
 // Suspend gives back the messages that were not begun, sends the last acknowledgement, and has the lease of the
-// message that the descriptor holds outlast the restart. The messages that `take` has handed out are no descriptor's.
+// message that the descriptor holds outlast the restart. client.Topics extends those that `take` has handed out.
 func (r *reader) Suspend(ctx context.Context) (json.RawMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, suspendWait)
 	defer cancel()
@@ -46,6 +47,7 @@ func (r *reader) Suspend(ctx context.Context) (json.RawMessage, error) {
 	saved := savedReader{
 		Settings: r.settings, Framing: r.topic.Framing, Partitions: r.topic.Partitions, Stopped: stopped,
 		Current: r.current, Rest: r.rest, Unread: r.unread, Unsettled: r.unsettled, Extended: r.extended,
+		Task: r.holder,
 	}
 	var held *client.HeldDelivery
 	if !stopped && (r.unread || r.unsettled) {
@@ -71,7 +73,7 @@ func (c group) resumeReader(ctx context.Context, f form, saved savedReader) (*re
 		r.cancel()
 		return nil, err
 	}
-	r.holder, r.lostAcks = saved.Consumer.Holder, saved.LostAcks
+	r.holder, r.lostAcks = saved.Task, saved.LostAcks
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.current, r.rest, r.unread, r.unsettled = saved.Current, saved.Rest, saved.Unread, saved.Unsettled

@@ -22,8 +22,8 @@ func restarting(t *testing.T) (*restarttest.Shell, *member) {
 	return s, other
 }
 
-// outlast is a restart during which a lease or a pause of a second would end.
-func outlast() { time.Sleep(1200 * time.Millisecond) }
+// outlast is a restart during which a lease of 4 s would end. A shorter one could end before it on a busy machine.
+func outlast() { time.Sleep(4200 * time.Millisecond) }
 
 func TestAnUnfinishedLineOutlivesARestart(t *testing.T) {
 	s, _ := restarting(t)
@@ -67,9 +67,26 @@ func TestAConsumerKeepsItsMessageOverARestart(t *testing.T) {
 
 func TestALeaseDoesNotRunOutWhileNoDaemonRuns(t *testing.T) {
 	s, other := restarting(t)
-	s.Want(`echo visibility 1s > $G/ctl; echo a > t/log; exec 3<$G/next; read a <&3`, "")
+	s.Want(`echo visibility 4s > $G/ctl; echo a > t/log; exec 3<$G/next; read a <&3`, "")
 	s.Restart(outlast, func() { other.expect(t, `grep returned t/groups/g/stat`, "returned 0") })
 	s.Want(`lines 1 < $G/take.json | grep -o '"deliveries":[0-9]*'`, `"deliveries":2`) // it runs again
+}
+
+func TestIDsThatWereHandedOutOutlastARestart(t *testing.T) {
+	w := topictest.New(t)
+	other, node := mount(t, 2, w.Client(2)), w.Client(1)
+	s := restarttest.NewShell(t, "topics", func() synth.Dir { return topicfs.New(node) })
+	s.Want(`G=t/groups/g; mkdir t $G; echo visibility 4s > $G/ctl; echo a > t/log; read id a < $G/take`, "")
+	s.Restart(func() {
+		left, _ := handover.New()
+		if err := node.Suspend(t.Context(), left); err != nil {
+			t.Error(err)
+		}
+		node = w.Client(1)
+		other.expect(t, `echo b > t/log; read id b < t/groups/g/take`, "") // this one runs out
+		outlast()
+	})
+	s.Want(`lines 1 < $G/take | cut -f 2; echo $id > $G/ack; grep acknowledged $G/stat`, "b\nacknowledged 1")
 }
 
 func TestPrefetchedMessagesGoBackUncountedAtARestart(t *testing.T) {
@@ -105,7 +122,7 @@ func TestAMessageThatNoResumedReaderClaimsGoesBack(t *testing.T) {
 	must(err)
 	consumer.Suspend(ctx, &client.HeldDelivery{ID: got[0].ID, Lease: time.Hour, Unread: true})
 	left, started := handover.New()
-	must(before.Suspend(left))
+	must(before.Suspend(ctx, left))
 	release := after.Resume(left)
 	started()
 	release(ctx)

@@ -117,7 +117,7 @@ type KVScan struct {
 	// AfterValue is the value of the row After in a range of an index. Without After, all its rows are passed.
 	AfterValue jsonfield.Value
 
-	// Progress, if set, is brought up to date before each row. With it, At and After, another scan can continue this one.
+	// Progress, if set, is brought up to date before each row. With it, At and After, another scan can continue.
 	Progress *KVScanProgress
 
 	lookup *dcpb.KVLookup // made of the three, and of From, To and After, which are then empty

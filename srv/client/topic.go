@@ -49,6 +49,7 @@ type Topics struct {
 	leasedTopics holder.Expiring[uint64, TopicSettings]
 	leasedGroups holder.Expiring[groupName, GroupSettings]
 	kept         keptDeliveries
+	handedOut    handedOut
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout

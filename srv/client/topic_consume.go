@@ -51,6 +51,8 @@ type Consumer struct {
 	holder   uint32 // see SetHolder
 	token    uint64 // of the takes since messages last came
 	repeated bool   // one of them may have leased some whose answer was lost
+
+	visibility time.Duration // see HandsOut; otherwise 0
 }
 
 // Consumer makes one.
@@ -114,6 +116,7 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 	got, err := deliveries(reply)
 	if len(got) > 0 {
 		c.token, c.repeated = c.newToken(), false
+		c.noteHandedOut(ctx)
 	}
 	return got, err
 }
@@ -224,6 +227,9 @@ func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome
 	marks := outcome == TopicRead || outcome == TopicNotReadYet
 	if len(ids) == 0 || marks && t.c.cfg.Format012.Check() != nil { // then every delivery counts from the start
 		return nil
+	}
+	if outcome == TopicExtend {
+		t.handedOut.noteExtension(groupName{d.ID, group}, duration)
 	}
 	l, err := t.layoutWith(ctx, d, slices.MaxFunc(ids, func(a, b TopicLease) int { return cmp.Compare(a.Partition, b.Partition) }).Partition)
 	if err != nil {

@@ -27,12 +27,17 @@ func (c *Consumer) newToken() uint64 {
 // Postpone moves the end of all leases that the consumer's holder has in the group. It may overlap with other calls. A
 // leader of 0.11 ignores it.
 func (c *Consumer) Postpone(ctx context.Context, by time.Duration) error {
+	return c.settleAll(ctx, dcpb.TopicSettleRequest_OUTCOME_POSTPONE, by)
+}
+
+// settleAll postpones all leases of the consumer's holder by d, or extends those that would end before d.
+func (c *Consumer) settleAll(ctx context.Context, outcome TopicOutcome, d time.Duration) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		_, err := dcpb.NewTopicsClient(cc).Settle(ctx, &dcpb.TopicSettleRequest{
-			Header: h, Topic: c.d.ID, Group: c.group, Outcome: dcpb.TopicSettleRequest_OUTCOME_POSTPONE,
-			Holder: c.holder, ForMs: inMillis(min(by, dc.MaxTopicVisibility)),
+			Header: h, Topic: c.d.ID, Group: c.group, Outcome: outcome,
+			Holder: c.holder, ForMs: inMillis(min(d, dc.MaxTopicVisibility)),
 		})
 		return err
 	}

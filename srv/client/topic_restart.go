@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -85,19 +86,22 @@ func (t *Topics) renew(ctx context.Context, k keptDelivery, d time.Duration) err
 	return t.Settle(ctx, k.Topic, k.Group, TopicNotReadYet, 0, k.Held.ID)
 }
 
-// Suspend tells the next daemon of the messages that suspended consumers hold. next may be nil.
-func (t *Topics) Suspend(next *handover.State) error {
-	t.kept.mu.Lock()
-	defer t.kept.mu.Unlock()
-	if next == nil || len(t.kept.leaving) == 0 {
+// Suspend extends the leases that were handed out, and tells the next daemon of the messages that suspended consumers
+// hold. Without next it does nothing.
+func (t *Topics) Suspend(ctx context.Context, next *handover.State) error {
+	if next == nil {
 		return nil
 	}
-	return handover.Put(next, keptName, t.kept.leaving)
+	err := t.suspendHandedOut(ctx, next)
+	t.kept.mu.Lock()
+	defer t.kept.mu.Unlock()
+	return errors.Join(err, handover.Put(next, keptName, t.kept.leaving))
 }
 
 // Resume must come before any consumer is resumed. It returns work for the background: when from is settled, the
 // messages that no consumer has claimed are treated as if their readers had closed their files.
 func (t *Topics) Resume(from *handover.State) func(context.Context) {
+	t.resumeHandedOut(from)
 	kept, _ := handover.Take[[]keptDelivery](from, keptName)
 	t.kept.unclaimed = map[uint64]keptDelivery{}
 	for _, k := range kept {

@@ -1622,7 +1622,7 @@ type TopicSettleRequest struct {
 	Outcome       TopicSettleRequest_Outcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=dc.v1.TopicSettleRequest_Outcome" json:"outcome,omitempty"`
 	ForMs         uint64                     `protobuf:"varint,6,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"` // of a nack: the pause before the next delivery; of an extension: its length, 0 for the visibility timeout
 	Repeated      bool                       `protobuf:"varint,7,opt,name=repeated,proto3" json:"repeated,omitempty"`        // an earlier attempt may have done it
-	Holder        uint32                     `protobuf:"varint,8,opt,name=holder,proto3" json:"holder,omitempty"`            // with OUTCOME_POSTPONE: the upper half of the tokens of its takes
+	Holder        uint32                     `protobuf:"varint,8,opt,name=holder,proto3" json:"holder,omitempty"`            // to postpone or extend all leases of the takes whose tokens have this upper half
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -149,6 +149,8 @@ func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 	}
 	if req.Outcome == dcpb.TopicSettleRequest_OUTCOME_POSTPONE {
 		r.postpone(req.Holder, time.Duration(req.ForMs)*time.Millisecond)
+	} else if req.Outcome == dcpb.TopicSettleRequest_OUTCOME_EXTEND && req.Holder != 0 {
+		r.outlast(req.Holder, req.ForMs)
 	}
 	for id := range leases(req.Ids) {
 		switch f := r.leased(id); {

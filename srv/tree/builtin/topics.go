@@ -37,7 +37,7 @@ func (b *set) topicsTree() tree.Tree {
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"topics": topicfs.New(b.topics)}, Kinds: []replica.Kind{service.Kind()},
 			Guard: service.Guard(), Run: []tree.Loop{b.topics.Resume(env.Inherited)},
-			Close: func(context.Context) error { return b.topics.Suspend(env.Handover()) },
+			Close: func(ctx context.Context) error { return b.topics.Suspend(ctx, env.Handover()) },
 		}, nil
 	}}
 }
