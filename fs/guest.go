@@ -91,8 +91,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		tree = &idMap{tree, g.RootID}
 	}
 	options := mountOptions(m.cfg, m.log)
-	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[uint64]bool{}}
-	traced := newTracer(t, m.cfg.Spans, door, d.synth)
+	t := &ties{tie: tie, held: map[uint64]bool{}}
+	hold := func(_ *fuse.InHeader, handle uint64) bool { return t.hold(handle) }
+	traced := newTracer(&tieCalls{tree, d.synth, hold, t.release}, m.cfg.Spans, door, d.synth)
 	traced.guest = g
 	server := fuse.NewProtocolServer(traced, options)
 	negotiate(server, m.device.Request) // the kernel says it once, and the same on every connection

@@ -119,7 +119,8 @@ func Mount(cfg Config) (*Mounted, error) {
 	m.dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))
 	tree := &dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: m.dog, rootTTL: rootTTL}
-	traced := newTracer(tree, cfg.Spans, door, files)
+	tied := newHostTies(cfg.Data)
+	traced := newTracer(&tieCalls{tree, files, tied.hold, tied.release}, cfg.Spans, door, files)
 	server := fuse.NewProtocolServer(traced, mountOptions(cfg, log))
 	inherited := cfg.Earlier != nil && m.takeOver(*cfg.Earlier, server)
 	if !inherited {
@@ -127,7 +128,7 @@ func Mount(cfg Config) (*Mounted, error) {
 			return nil, err
 		}
 	}
-	m.path, m.own = m.device.Path, &service{dispatch: tree, door: door}
+	m.path, m.own = m.device.Path, &service{dispatch: tree, door: door, hostTies: tied}
 	var saved *savedService
 	if inherited {
 		saved = takeService(cfg.Inherited, ownName)
@@ -147,7 +148,9 @@ func Mount(cfg Config) (*Mounted, error) {
 	if !inherited {
 		section.Clear()
 	}
-	m.own.resume(saved, section, cfg.Inherited, nil)
+	tieAgain := tied.inherit(saved)
+	m.own.resume(saved, section, cfg.Inherited, tied.lose)
+	go tieAgain(cfg.Inherited.Resuming())
 	c.start(saved, nil)
 	go m.serve()
 	if inherited {

@@ -12,6 +12,7 @@ import (
 	"missingos/fs/internal/mounts"
 	"missingos/fs/synth"
 	"missingos/srv/dc/handover"
+	"missingos/srv/dc/work"
 )
 
 // ownName stands for the node's own mount in the handover.State and the handover.Table.
@@ -77,16 +78,18 @@ type service struct {
 	*dispatch
 	door       *synth.Door
 	connection *connection
-	crashed    bool // some daemon has served the connection and left nothing
+	hostTies   *hostTies // nil for a task's
+	crashed    bool      // some daemon has served the connection and left nothing
 }
 
 // A savedService is what a service leaves to the next daemon.
 type savedService struct {
-	Parked  []parkedRequest
-	Files   int64
-	Crashed bool
-	Synth   synth.Saved
-	Data    json.RawMessage `json:",omitempty"`
+	Parked   []parkedRequest
+	Files    int64
+	Crashed  bool
+	HostTies map[uint64]*work.Attempt `json:",omitempty"`
+	Synth    synth.Saved
+	Data     json.RawMessage `json:",omitempty"`
 
 	clone int // from which Parked were read
 }
@@ -142,7 +145,9 @@ func (s *service) suspend(ctx context.Context, next *handover.State, name string
 	if saved.Parked, err = c.drain(ctx, waits, needed); err != nil {
 		return err
 	}
-	saved.Files = c.files.Load()
+	if saved.Files = c.files.Load(); s.hostTies != nil {
+		saved.HostTies = s.hostTies.save()
+	}
 	if data, ok := s.data.(suspender); ok { // first: it may have been written under a lock of /dc/lock
 		if saved.Data, err = data.Suspend(ctx); err != nil {
 			return err

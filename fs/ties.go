@@ -12,12 +12,49 @@ import (
 	"missingos/fs/synth"
 )
 
-// ties tells when a task has something that a crash of this daemon would end without its noticing: a lock, or a file of
-// /dc/lock that may be ephemeral.
-type ties struct {
+// tieCalls tells when a caller gets something that a crash of this daemon would end without its noticing: a lock, or a
+// file of /dc/lock that may be ephemeral.
+type tieCalls struct {
 	fuse.RawFileSystem
 	synth *synth.Server
-	tie   func(bool) error
+	// hold comes first, and refuses the call by returning false.
+	hold    func(h *fuse.InHeader, handle uint64) bool
+	release func(handle uint64)
+}
+
+func (t *tieCalls) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	if in.Lk.Typ != unix.F_UNLCK && !t.hold(&in.InHeader, in.Fh) {
+		return fuse.Status(unix.ENOLCK)
+	}
+	return t.RawFileSystem.SetLk(cancel, in)
+}
+
+func (t *tieCalls) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	if in.Lk.Typ != unix.F_UNLCK && !t.hold(&in.InHeader, in.Fh) {
+		return fuse.Status(unix.ENOLCK)
+	}
+	return t.RawFileSystem.SetLkw(cancel, in)
+}
+
+func (t *tieCalls) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+	st := t.RawFileSystem.Create(cancel, in, name, out)
+	if st != fuse.OK || out.NodeId&synth.IDBit == 0 {
+		return st
+	}
+	if strings.HasPrefix(t.synth.Key(out.NodeId), "lock/") && !t.hold(&in.InHeader, out.Fh) {
+		return fuse.EIO // the connection is being closed, and the file with it
+	}
+	return st
+}
+
+func (t *tieCalls) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
+	t.RawFileSystem.Release(cancel, in)
+	t.release(in.Fh)
+}
+
+// ties has the shim of a task with a sandbox kill it when this daemon ends, for as long as it has such a handle.
+type ties struct {
+	tie func(bool) error
 
 	mu    sync.Mutex
 	held  map[uint64]bool // by handle
@@ -55,34 +92,11 @@ func (t *ties) loosen() {
 	}
 }
 
-func (t *ties) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.Fh) {
-		return fuse.Status(unix.ENOLCK)
-	}
-	return t.RawFileSystem.SetLk(cancel, in)
-}
-
-func (t *ties) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.Fh) {
-		return fuse.Status(unix.ENOLCK)
-	}
-	return t.RawFileSystem.SetLkw(cancel, in)
-}
-
-func (t *ties) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	st := t.RawFileSystem.Create(cancel, in, name, out)
-	if st == fuse.OK && strings.HasPrefix(t.synth.Key(out.NodeId), "lock/") && !t.hold(out.Fh) {
-		return fuse.EIO // the connection is being closed, and the file with it
-	}
-	return st
-}
-
-func (t *ties) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
-	t.RawFileSystem.Release(cancel, in)
+func (t *ties) release(handle uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.held[in.Fh] {
-		if delete(t.held, in.Fh); len(t.held) == 0 && !t.loose {
+	if t.held[handle] {
+		if delete(t.held, handle); len(t.held) == 0 && !t.loose {
 			_ = t.tie(false)
 		}
 	}

@@ -393,13 +393,13 @@ func TestACrashMakesALockedFileStaleAndEndsItsHolder(t *testing.T) {
 
 func TestATiedHostTaskIsEndedOnlyByACrash(t *testing.T) {
 	n := newRestartingNode(t)
-	if n.files.TieHostTask(1) != nil {
+	if n.files.HostTaskOf(1) != nil {
 		t.Error("a thread outside tasks was tied")
 	}
 	n.runHostTask()
-	n.files.TieHostTask(1)()
+	n.files.TieHostTask(n.files.HostTaskOf(1))()
 	n.crash(t, nil)
-	n.files.TieHostTask(1)
+	n.files.TieHostTask(n.files.HostTaskOf(1))
 	n.holdSettled = true
 	n.restart(t, nil)
 	n.wantLost(t, n.host, false)

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/leaseclock"
+	"missingos/srv/dc/work"
 )
 
 // TasksAdopted says that all tasks of the previous daemon have been found. If it had tasks without a sandbox, requests
@@ -49,19 +50,28 @@ func (f *FS) expectTasks(handles []resumedHandle) {
 	})
 }
 
-// TieHostTask makes the task without a sandbox that a thread belongs to count as lost if this daemon crashes before
-// untie is called. It returns nil if there is no such task. A planned restart does not end the task, and the next
-// daemon must tie it again before its Config.Inherited is settled. It may wait for [FS.TasksAdopted].
-func (f *FS) TieHostTask(pid uint32) (untie func()) {
+// HostTaskOf returns the task without a sandbox that a thread belongs to, or nil. It may wait for [FS.TasksAdopted].
+func (f *FS) HostTaskOf(pid uint32) *work.Attempt {
 	t := f.taskOf(pid)
 	if t == nil {
 		return nil
 	}
+	return &work.Attempt{Job: t.attempt.job, Task: t.attempt.index, Number: t.attempt.number}
+}
+
+// TieHostTask makes such a task count as lost if this daemon crashes before untie is called. A planned restart does not
+// end the task, and the next daemon must tie it again before its Config.Inherited is settled. It may wait too.
+func (f *FS) TieHostTask(a *work.Attempt) (untie func()) {
+	f.awaitTasks()
+	t := f.losses.find(idOf(a))
 	if err := t.countFragile(1); err != nil {
-		f.cfg.Log.Warn("cannot record that a task holds a lock", "job", t.attempt.job, "err", err)
+		f.cfg.Log.Warn("cannot record that a task holds a lock", "job", a.Job, "err", err)
 	}
 	return sync.OnceFunc(func() { _ = t.countFragile(-1) }) // a mark too many is safe
 }
+
+// EndHostTask ends such a task, which has lost a descriptor that it was tied to.
+func (f *FS) EndHostTask(a *work.Attempt) { f.losses.end(idOf(a), lostDescriptor) }
 
 // settleTasks waits until the resumed descriptors count for themselves; see task.carried.
 func (f *FS) settleTasks() {

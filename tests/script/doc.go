@@ -49,6 +49,7 @@
 //	eventually COMMAND    repeats a command until it succeeds, for up to $PATIENCE seconds (180)
 //	sleep_scaled SECONDS  waits for a timeout of the daemons, half as long in a fast script
 //	xattr NAME FILE       prints an attribute
+//	abort_mounts NODE...  fails the calls on the mounts of killed nodes, which would wait for 30 s
 //	worker NAME           joins a worker
 //
 // # Running

@@ -79,6 +79,16 @@ worker() {
 }
 # sleep_scaled SECONDS waits for a timeout of the daemons, which is shorter in a fast script.
 sleep_scaled() { sleep $(($1 * 1000 / SCALE))e-3; }
+# abort_mounts NODE... fails the calls that wait for the daemons of these nodes, as if their machines had died.
+abort_mounts() {
+	local n mount
+	for n; do
+		mount=DC$n
+		for c in $(awk -v at="${!mount}" '$5 == at { sub(/.*:/, "", $3); print $3 }' /proc/self/mountinfo); do
+			echo 1 > /sys/fs/fuse/connections/$c/abort
+		done
+	done
+}
 xattr() { getfattr --absolute-names --only-values -n "$@"; }
 `
 
