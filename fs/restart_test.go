@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -243,4 +244,14 @@ func TestAMountAtAnotherPathIsNotTakenOver(t *testing.T) {
 	r.restart(false, nil)
 	r.want(`ls`, "~not connected")
 	r.want(`cd /; ls `+old+`; ls `+r.m.Path(), "t")
+}
+
+func TestAFileIsTheSameInodeAfterACrash(t *testing.T) {
+	r := newRestarting(t)
+	r.want(`echo v > file`, "")
+	fd, err := unix.Open(r.m.Path()+"/t/file", unix.O_PATH|unix.O_CLOEXEC, 0)
+	r.must(err)
+	defer unix.Close(fd)
+	r.restart(true, nil)
+	r.want(fmt.Sprintf(`cat file /proc/%d/fd/%d`, os.Getpid(), fd), "v\nv")
 }

@@ -2,6 +2,8 @@ package synth
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"hash/fnv"
 	"slices"
 	"strings"
@@ -200,6 +202,13 @@ func (s *Server) dir(h *fuse.InHeader, id uint64) (Dir, target, fuse.Status) {
 	return d, t, fuse.OK
 }
 
+// nodeID is the same in every daemon, so that a file stays the same inode for the kernel after a crash. A rule of
+// Landlock and a bind mount depend on that.
+func nodeID(key string) uint64 {
+	sum := sha256.Sum256([]byte(key))
+	return binary.LittleEndian.Uint64(sum[:]) | IDBit
+}
+
 // remember counts one more look-up of n and gives its id.
 func (s *Server) remember(n Node, at place) uint64 {
 	key := n.Key()
@@ -209,8 +218,10 @@ func (s *Server) remember(n Node, at place) uint64 {
 	defer s.mu.Unlock()
 	id, ok := s.byKey[key]
 	if !ok || alone {
-		s.lastNode++
-		id = s.lastNode | IDBit
+		if id = nodeID(key); alone || s.nodes[id] != nil {
+			s.lastNode++
+			id = s.lastNode | IDBit
+		}
 		s.nodes[id] = &entry{key: key, shared: !alone}
 		if !alone {
 			s.byKey[key] = id
