@@ -367,6 +367,11 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 			return nil, f.status(ctx, err)
 		}
 	}
+	if paging && f.guest && h.inode.mappable.Load() {
+		if err := h.task.readsPages(h.inode.ino, h.inode.attr().Version); err != nil {
+			f.cfg.Log.Warn("cannot record that a task has mapped a file", "inode", in.NodeId, "err", err)
+		}
+	}
 	n, err := h.inode.read(ctx, int64(in.Offset), buf[:min(len(buf), int(in.Size))])
 	if err != nil {
 		return nil, f.status(ctx, err)
@@ -460,7 +465,7 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 		return err
 	}
 	if cached {
-		n.wrotePages(h.view, off, data)
+		n.wrotePages(h.view, off, data, mapped)
 	}
 	if !cached || h.view.guest {
 		n.wroteAroundPages()

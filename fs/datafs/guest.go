@@ -153,10 +153,8 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 	if err != nil {
 		return nil, err
 	}
-	if !f.guest {
-		if err := f.checkCommitted(ctx, ino); err != nil {
-			return nil, err
-		}
+	if err := f.checkCommitted(ctx, ino, fh); err != nil {
+		return nil, err
 	}
 	c, err := f.cfg.Service.Open(ctx, ino, 0)
 	if err != nil {

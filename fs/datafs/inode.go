@@ -129,6 +129,7 @@ func (f *FS) release(n *inode) (last bool) {
 	}
 	n.forgetTwins(func(*FS, uint64) bool { return true })
 	n.forgetPagesRecord()
+	f.losses.pages.closed(f.losses.table.Load(), n.ino)
 	f.quotas.setTrashed(n, false)
 	if n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout

@@ -29,6 +29,7 @@ const (
 	markMappable            // it is open for reading and writing on the node's own mount
 	markTied                // a handle of it on that mount has been locked or fenced; it names no task
 	markStale               // see staleFile: Job is Below, and Flags is Cause
+	markPaged               // see pagedFile: Value is the inode, and Seconds is the version
 )
 
 const flagUnnoticed = 1 // of markDropped: see fileLoss.unnoticed
@@ -74,6 +75,7 @@ type losses struct {
 	log       *slog.Logger
 	fileCount atomic.Int64 // of files, so that calls need no lock while there is no loss
 	added     atomic.Uint64
+	pages     taskPages
 
 	mu       sync.Mutex
 	files    map[file.Ino][]*fileLoss
@@ -139,6 +141,8 @@ func (f *FS) Recover(path string, kill func(*work.Attempt)) (io.Closer, error) {
 	for slot, m := range left {
 		f.losses.recover(slot, m, f.first, planned)
 	}
+	adoptable := f.losses.earlierWith(0)
+	f.losses.pages.forget(table, func(id attemptID) bool { return !slices.Contains(adoptable, id) })
 	if planned {
 		f.losses.resume(saved)
 		f.done.Go(f.settleTasks)
@@ -154,6 +158,9 @@ func (l *losses) recover(slot marks.Slot, m marks.Mark, first uint64, planned bo
 	id, ino := attemptOf(m), file.Ino(m.Value)
 	at := time.Duration(m.Seconds) * time.Second
 	switch {
+	case m.Kind == markPaged:
+		l.pages.recover(slot, m)
+		return
 	case at != 0 && leaseclock.Now()-at > keepTasksFor:
 	case m.Kind == markMappable, m.Kind == markTied, m.Kind == markStale:
 		l.ofMount[slot] = m

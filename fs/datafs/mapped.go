@@ -105,17 +105,18 @@ func (n *inode) makeTwins(ctx context.Context, view *FS, from, to int64) {
 	}
 }
 
-// wrotePages notes that a mount's kernel has p, at off, in its cache, and that the file has it too.
-func (n *inode) wrotePages(view *FS, off int64, p []byte) {
+// wrotePages notes that a mount's kernel has p, at off, in its cache, and that the file has it too. mapped says that
+// it has written pages back, of which only the file's last can be short.
+func (n *inode) wrotePages(view *FS, off int64, p []byte, mapped bool) {
 	t := &n.twins
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	wanted := n.mappable.Load() && n.shared.Load()
+	wanted := n.mappable.Load() && (n.shared.Load() || view.guest)
 	if !wanted && t.emptyLocked() {
 		return
 	}
 	for page, part := range pagesOf(off, p) {
-		whole := int64(len(part.data)) == pageBytes // the kernel keeps such a page without ever reading it
+		whole := mapped || int64(len(part.data)) == pageBytes // the kernel keeps a whole page without ever reading it
 		tw := n.twinLocked(pageKey{view, page}, wanted && whole)
 		if whole { // see sumsAfter for the others
 			t.noteSumLocked(pageKey{view, page}, part, wanted && tw == nil)
@@ -193,6 +194,18 @@ func (n *inode) dropPages(ctx context.Context) error {
 	return nil
 }
 
+// cover tells whether each page that p touches at off has a twin or a checksum.
+func (t *twins) cover(view *FS, off int64, p []byte) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for page := range pagesOf(off, p) {
+		if k := (pageKey{view, page}); t.pages[k] == nil && t.sums.get(k) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
 // mergePages gives what is to be written at off for pages that a kernel writes back: the file's present bytes, with
 // those laid over them that were stored through the mapping. It ends where the file does. A page that cannot
 // be merged stays as the file has it, and conflict says so.
@@ -201,7 +214,9 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 	t.mu.Lock()
 	none := t.emptyLocked()
 	t.mu.Unlock()
-	if none {
+	task := view.task.Load()
+	paged, doubted := task.inheritedVersion(n.ino)
+	if none && !doubted {
 		return p, nil, nil
 	}
 	if err := n.refresh(ctx); err != nil {
@@ -212,15 +227,24 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 	if err != nil {
 		return nil, nil, err
 	}
+	var inherited *inheritedPages
+	if doubted && !t.cover(view, off, p) {
+		if inherited, err = n.checkTaskPages(ctx, task, paged); err != nil {
+			return nil, nil, err
+		}
+	}
 	// Pages that are written back because another node has changed the file were dirty before that change.
 	older := !view.guest && n.catching.Load() > 0
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if !view.guest {
+		inherited = t.inherited
+	}
 	for page, part := range pagesOf(off, p) {
 		to, tw := merged[part.off-off:], t.pages[pageKey{view, page}]
 		if tw == nil {
 			sum := t.sums.get(pageKey{view, page})
-			if sum == 0 && !view.guest && t.inherited.mayLack(part) {
+			if sum == 0 && inherited.mayLack(part) {
 				sum = unknownSum
 			}
 			if !mergeBySum(to[:len(part.data)], part.data, sum) {

@@ -102,7 +102,7 @@ func (n *inode) writeThroughPages(
 	if n.missed.endWrite() {
 		n.dropAfterRace(ctx, w)
 	} else if err == nil {
-		n.wrotePages(view, off, p)
+		n.wrotePages(view, off, p, false)
 	}
 	return err
 }
@@ -134,6 +134,7 @@ func (n *inode) wroteAroundPages() {
 
 // truncatedPages is called when a connection has changed the file's size, which its kernel applies to its pages too.
 func (n *inode) truncatedPages(view *FS, version uint64) {
+	view.task.Load().madeVersion(n.ino, version)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !view.guest && version == n.paged+1 && !n.bypassed.Load() {

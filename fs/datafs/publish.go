@@ -252,6 +252,9 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		n.paged++
 		n.recordPagesLocked()
 	}
+	if len(n.writers) == 1 {
+		n.writers[0].task.madeVersion(n.ino, attr.Version)
+	}
 	if attr.Version >= n.last.Version {
 		n.last = attr
 	}

@@ -35,6 +35,7 @@ type restartingNode struct {
 	full        atomic.Bool // commits fail
 	settle      func()      // of the last restart, if holdSettled is set
 	holdSettled bool
+	failedTree  file.Ino                            // in which the next crash loses changes with write-back; optional
 	wrap        func(*datafs.FS) fuse.RawFileSystem // for the next daemons; optional
 
 	*generation
@@ -98,6 +99,7 @@ func (n *restartingNode) newGeneration(inherited *handover.State) *generation {
 func (n *restartingNode) config(t *testing.T) fs.Config {
 	t.Helper()
 	var err error
+	check(t, n.service.Recover(n.marks+".writeback"))
 	n.closer, err = n.files.Recover(n.marks, func(*work.Attempt) {})
 	check(t, err)
 	var data fuse.RawFileSystem = n.files
@@ -177,6 +179,10 @@ func (n *restartingNode) replace(t *testing.T, planned bool, gap func()) {
 		} else {
 			check(t, os.WriteFile(n.marks, marks, 0o600))
 			left, _ = handover.New()
+			if n.failedTree != 0 { // which leaves the same record as changes in the log
+				old.service.Fail(n.failedTree, errors.New("the test says so"))
+				n.failedTree = 0
+			}
 		}
 		old.service.Close()
 		fd, err := unix.FcntlInt(uintptr(n.table.Descriptor()), unix.F_DUPFD_CLOEXEC, 0)

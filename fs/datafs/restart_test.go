@@ -231,24 +231,39 @@ func TestADaemonThatComesTooLateEndsTheHoldersOfLocks(t *testing.T) {
 }
 
 func TestARemovedFileIsKeptDuringARestart(t *testing.T) {
-	n := newRestartingNode(t, datatest.Grace(time.Millisecond))
-	write(t, n.other+"/f", "kept")
-	fd, ino := openOnce(t, n.data+"/f", unix.O_RDONLY), file.Ino(stat(t, n.other+"/f").Ino)
-	exists := func() error { _, err := n.c.Client(3).Content(t.Context(), ino, 0); return err }
+	n := newRestartingNode(t, datatest.Grace(time.Millisecond), datatest.Groups(3))
+	var fds []int
+	var inos []file.Ino
+	for i := range 8 {
+		name := fmt.Sprint("/", i)
+		check(t, os.Mkdir(n.other+name, 0o755))
+		write(t, n.other+name+"/f", "kept")
+		fds = append(fds, openOnce(t, n.data+name+"/f", unix.O_RDONLY))
+		inos = append(inos, file.Ino(stat(t, n.other+name+"/f").Ino))
+	}
+	exists := func(ino file.Ino) error { _, err := n.c.Client(3).Content(t.Context(), ino, 0); return err }
 	n.holdSettled = true
 	n.restart(t, func() {
 		n.changeLeader()
-		check(t, os.Remove(n.other+"/f"))
+		for i := range fds {
+			check(t, os.Remove(fmt.Sprint(n.other, "/", i, "/f")))
+		}
 		for began := time.Now(); time.Since(began) < 4*time.Second; time.Sleep(50 * time.Millisecond) { // several sweeps
-			check(t, exists())
+			for _, ino := range inos {
+				check(t, exists(ino))
+			}
 		}
 	})
-	wantRead(t, fd, "kept")
 	n.settle()
-	check(t, unix.Close(fd))
+	for _, fd := range fds {
+		wantRead(t, fd, "kept")
+		check(t, unix.Close(fd))
+	}
 	eventually(t, func() error {
-		if err := exists(); !errors.Is(err, dc.Stale) {
-			return fmt.Errorf("got %v, want that it is purged", err)
+		for _, ino := range inos {
+			if err := exists(ino); !errors.Is(err, dc.Stale) {
+				return fmt.Errorf("got %v, want that it is purged", err)
+			}
 		}
 		return nil
 	})
@@ -342,6 +357,74 @@ func TestAPageThatTwoNodesChangeOverACrashIsReported(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestATasksPageDoesNotUndoAnotherWriteAfterACrash(t *testing.T) {
+	n := newRestartingNode(t)
+	task, size := n.runTask(t), os.Getpagesize()
+	rest := strings.Repeat(".", size-2)
+	write(t, n.other+"/f", strings.Repeat(".", 3*size))
+	ask := child(t, storePath+"="+task.data+"/f")
+	ask("0 sync")
+	ask(fmt.Sprint(1, size, 2*size))
+	n.crash(t, n.changeLeader) // so that the leader knows nothing of the task's own change
+	wantAnswer(t, ask("sync"), "<nil>")
+
+	ask(fmt.Sprint(size + 1))
+	n.crash(t, func() { writeAt(t, n.other+"/f", "B", int64(2*size+1)) })
+	wantAnswer(t, ask("sync"), "<nil>")
+	if answer := ask(fmt.Sprint(2*size+2, " sync")); strings.Contains(answer, "<nil>") {
+		t.Errorf("the mapping process says %q, want an error", answer)
+	}
+	wantContent(t, n.other+"/f", "SS"+rest+"SS"+rest+"SB"+rest)
+	n.wantLost(t, task.guest.Attempt, false)
+}
+
+// The files that are saved after the big one get checksums. The order varies, so there are several.
+func TestPagesBeyondTheSavedTwinsGoByChecksums(t *testing.T) {
+	n := newRestartingNode(t)
+	task, size := n.runTask(t), 2100*os.Getpagesize()
+	write(t, n.other+"/big", "")
+	check(t, os.Truncate(n.other+"/big", int64(size)))
+	child(t, storePath+"="+task.data+"/big")("load")
+	var asks []func(string) string
+	for i := range 8 {
+		write(t, fmt.Sprint(n.other, "/", i), "....")
+		asks = append(asks, child(t, fmt.Sprint(storePath, "=", task.data, "/", i)))
+		asks[i]("")
+	}
+	for range 4 { // a page that has lost its twin never gets it back
+		n.restart(t, nil)
+	}
+	for i, ask := range asks {
+		wantAnswer(t, ask("0 sync"), "<nil>")
+		writeAt(t, fmt.Sprint(n.other, "/", i), "B", 3)
+		wantAnswer(t, ask("1 sync"), "<nil>")
+		wantContent(t, fmt.Sprint(n.other, "/", i), "SS.B")
+	}
+}
+
+func TestHandlesStayStaleWhenALossOfWriteBackIsAcknowledged(t *testing.T) {
+	n := newRestartingNode(t)
+	check(t, os.MkdirAll(n.other+"/tree/d", 0o755))
+	check(t, ctl(n.other+"/tree", "writeback on"))
+	outside := open(t, n.data+"/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	var fds []int
+	for i, mode := range []int{unix.O_RDWR, unix.O_WRONLY, unix.O_WRONLY, unix.O_WRONLY} {
+		fds = append(fds, open(t, fmt.Sprint(n.data, "/tree/d/", i), unix.O_CREAT|mode, 0o644))
+		syncAt(t, fds[i], "one", 0)
+	}
+	n.failedTree = file.Ino(stat(t, n.data+"/tree").Ino)
+	n.crash(t, nil)
+	check(t, ctl(n.data+"/tree", "writeback on"))
+	fresh := open(t, n.data+"/tree/d/1", unix.O_WRONLY, 0)
+	for i, end := range []func(*testing.T, func()){n.restart, n.crash, n.restart} {
+		wantErr(t, unix.Fsync(fds[0]), unix.ESTALE)
+		wantErr(t, unix.Fsync(fds[i+1]), unix.ESTALE)
+		syncAt(t, fresh, "two", 0)
+		syncAt(t, outside, "two", 0)
+		end(t, nil)
+	}
 }
 
 func TestWhatLostNothingGoesOnAfterACrash(t *testing.T) {

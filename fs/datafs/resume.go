@@ -28,9 +28,9 @@ type inodeRestart struct {
 	loading  chan struct{} // holds a token while load runs
 
 	// Under inode.mu.
-	uncommitted bool   // write-back may have lost changes of it with that daemon
-	ownMappable bool   // it has been opened for reading and writing on the node's own mount
-	recorded    uint64 // 1 + the version in its record; 0: it has none
+	earliest    *handle // the oldest resumed handle of the node's own mount, or nil
+	ownMappable bool    // it has been opened for reading and writing on the node's own mount
+	recorded    uint64  // 1 + the version in its record; 0: it has none
 }
 
 // Resume comes after Attach and before the first request. state is what [FS.Suspend] has returned in the previous
@@ -52,6 +52,9 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 	var replaced func()
 	if !f.guest {
 		replaced = f.resumeMarks(planned)
+		if f.takenOver && !saved.Committed {
+			f.makeFailedTreesStale()
+		}
 	}
 	if saved.Flags != nil {
 		f.inherited = saved.Flags
@@ -105,7 +108,7 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 		n := f.acquire(&file.Content{Attr: file.Attr{Ino: s.Ino}})
 		if inodes[s.Ino] == nil {
 			inodes[s.Ino] = n
-			n.resume(f, files[s.Ino], saved.Committed)
+			n.resume(f, files[s.Ino])
 		}
 		if !f.guest && (s.Paging || s.Flags&fmodeExec != 0 || s.Flags&unix.O_ACCMODE == unix.O_RDWR) {
 			n.inheritPages(files[s.Ino].Paged)
@@ -115,11 +118,11 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 	return handles
 }
 
-func (n *inode) resume(view *FS, s savedFile, committed bool) {
+func (n *inode) resume(view *FS, s savedFile) {
 	n.resumeTwins(view, s.Pages)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.nameless, n.uncommitted = n.nameless || s.Nameless, n.uncommitted || !committed && !view.guest
+	n.nameless = n.nameless || s.Nameless
 	if n.last.Version == 0 {
 		n.content = nil
 		n.unloaded.Store(true)
@@ -165,9 +168,12 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 		n.owners[all] = h
 	}
 	<-n.locking
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !f.guest && (n.earliest == nil || sequenceOf(h.number) < sequenceOf(n.earliest.number)) {
+		n.earliest = h
+	}
 	if s.Refused != "" {
-		n.mu.Lock()
-		defer n.mu.Unlock()
 		if n.lost == nil {
 			n.lost = map[dc.Fence]error{}
 		}
@@ -224,7 +230,7 @@ func (f *FS) loadAll(handles []resumedHandle) {
 		})
 	}
 	for ino, stale := range f.stale {
-		if !f.guest && stale.Below == f.first {
+		if !f.guest && stale.Below == f.first && stale.Cause != staleWriteback {
 			persist(func() error {
 				err := f.pages.drop(ctx, f.cfg.Path, ino)
 				if errors.Is(err, unix.ESTALE) || errors.Is(err, unix.ENOENT) { // the file is gone
@@ -273,10 +279,10 @@ func (h *handle) load() error {
 	n.learn(&c)
 	n.mu.Lock()
 	n.fresh, n.tracked = n.fresh || isFresh(c.Attr), c.Attr.Revision()
-	uncommitted := n.uncommitted
+	earliest := n.earliest
 	n.mu.Unlock()
-	if uncommitted {
-		if err := f.checkCommitted(ctx, n.ino); errors.Is(err, dc.Stale) {
+	if earliest != nil {
+		if err := earliest.view.checkCommitted(ctx, n.ino, earliest.number); errors.Is(err, dc.Stale) {
 			n.locked.Store(true)
 			n.mu.Lock()
 			n.forfeitLocked()
@@ -314,16 +320,4 @@ func (n *inode) claimAgain(ctx context.Context) error {
 		return err
 	}
 	return nil
-}
-
-// checkCommitted returns dc.Stale if write-back has lost changes in the tree of a file.
-func (f *FS) checkCommitted(ctx context.Context, ino file.Ino) error {
-	if f.writeback == nil {
-		return nil
-	}
-	err := f.writeback.CheckTree(ctx, ino)
-	if err != nil && dc.KindOf(err) == dc.Internal {
-		return dc.Errorf(dc.Stale, "open", ino.String(), "%v", err)
-	}
-	return err
 }

@@ -56,8 +56,8 @@ func (n *inode) resumeTwins(view *FS, pages []savedPage) {
 	}
 }
 
-// inheritedPages are those that an earlier daemon has given the kernel of the node's own mount. One without a twin or
-// a checksum can be written back only if nobody else has changed that part of the file since.
+// inheritedPages are those that an earlier daemon has given a kernel. One without a twin or a checksum can be written
+// back only if nobody else has changed that part of the file since.
 type inheritedPages struct {
 	known   bool
 	changed []file.Range

@@ -1,6 +1,9 @@
 package datafs
 
 import (
+	"context"
+	"errors"
+
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -20,6 +23,7 @@ const (
 	staleTied
 	staleLocks
 	staleLate
+	staleWriteback // of a directory, it holds for the files in its tree
 )
 
 var staleCauses = []string{
@@ -27,6 +31,8 @@ var staleCauses = []string{
 	staleTied:   "the node's daemon ended while the file had a lock or a fencing token, which is lost",
 	staleLocks:  "this node lost its locks on the file or its delegation, and its unpublished writes too",
 	staleLate:   "the node's locks on the file ended during a restart of its daemon",
+
+	staleWriteback: "the node may have lost changes with write-back while the file was open",
 }
 
 func (s staleFile) refusal(ino file.Ino) error {
@@ -47,6 +53,48 @@ func (f *FS) makeStale(ino file.Ino, s staleFile) {
 	if was := f.stale[ino]; s.Below > was.Below || s.Below == was.Below && s.Cause < was.Cause {
 		f.stale[ino] = s
 	}
+}
+
+// makeFailedTreesStale comes before the first request. The handles stay stale when the loss is acknowledged.
+func (f *FS) makeFailedTreesStale() {
+	if service, ok := f.cfg.Service.(interface{ FailedInodes() []file.Ino }); ok {
+		for _, tree := range service.FailedInodes() {
+			f.makeStale(tree, staleFile{f.first, staleWriteback})
+		}
+	}
+}
+
+// markWritebackLoss keeps the present handles of a file stale after a crash.
+func (f *FS) markWritebackLoss(ino file.Ino) {
+	f.mu.Lock()
+	stale := staleFile{f.last + 1, staleWriteback}
+	f.mu.Unlock()
+	_, _ = f.losses.table.Load().Put(0, stale.mark(ino)) // or they are stale only while the tree has failed
+}
+
+// checkCommitted returns dc.Stale if write-back has lost changes in the tree of a file since fh was opened.
+func (f *FS) checkCommitted(ctx context.Context, ino file.Ino, fh uint64) error {
+	possible := false
+	for _, s := range f.stale {
+		possible = possible || s.Cause == staleWriteback && sequenceOf(fh) < s.Below
+	}
+	if !possible {
+		return nil
+	}
+	stat := func(ino file.Ino) (file.Attr, error) { return f.cfg.Service.Stat(f.asNode(ctx), ino, 0) }
+	for a, err := range file.Climb(ino, stat) {
+		switch {
+		case errors.Is(err, dc.Stale): // a file that outlives its directory is in no tree
+			return nil
+		case err != nil:
+			return err
+		case f.isStale(a.Ino, fh):
+			return f.stale[a.Ino].refusal(ino)
+		case a.Settings.Writeback != file.Inherited:
+			return nil
+		}
+	}
+	return nil
 }
 
 // resumeMarks takes in what earlier daemons have marked of the node's own mount. replaced must be called when the

@@ -102,6 +102,7 @@ func (t *task) update(change func()) (err error) {
 	if change(); t.gone && t.deferred == 0 {
 		t.losses.table.Load().Remove(t.slot)
 		t.slot = 0
+		t.losses.pages.forget(t.losses.table.Load(), func(id attemptID) bool { return id == t.attempt })
 		t.losses.mu.Lock()
 		defer t.losses.mu.Unlock()
 		delete(t.losses.running, t.attempt)

@@ -250,6 +250,7 @@ func (w bufferWriter) Lost(inos []file.Ino) {
 	for _, ino := range inos {
 		w.fs.kernels.Stir(ino)
 		if n := w.fs.open(ino); n != nil {
+			w.fs.markWritebackLoss(ino)
 			n.locked.Store(true)
 			n.mu.Lock()
 			n.forfeitLocked()

@@ -82,15 +82,19 @@ func (c *Cache) checkEntry(ctx context.Context, e *entry) error {
 	return c.CheckTree(ctx, a.Ino)
 }
 
+// FailedInodes lists the tops of the failed trees without asking any node.
+func (c *Cache) FailedInodes() []file.Ino {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Sorted(maps.Keys(c.failed))
+}
+
 // FailedTrees names the failed trees, and forgets those that have been removed.
 func (c *Cache) FailedTrees(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, settingTimeout)
 	defer cancel()
-	c.mu.Lock()
-	trees := slices.Sorted(maps.Keys(c.failed))
-	c.mu.Unlock()
 	names := []string{}
-	for _, tree := range trees {
+	for _, tree := range c.FailedInodes() {
 		if a, err := c.Stat(c.asNode(ctx), tree, 0); dc.KindOf(err) == dc.Stale || err == nil && a.Nlink == 0 {
 			c.acknowledge(tree)
 		} else {

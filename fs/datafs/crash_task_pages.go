@@ -1,0 +1,135 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"missingos/fs/datafs/internal/marks"
+	"missingos/srv/dc/file"
+)
+
+// taskPages has a mark for each file that a task with a sandbox may have mapped for writing. It says since which
+// version others may have changed the file, which the next daemon must know for pages whose twins are lost.
+// Its lock comes after inode.mu and task.mu.
+type taskPages struct {
+	mu    sync.Mutex
+	files map[file.Ino]map[attemptID]*pagedFile
+}
+
+type pagedFile struct {
+	slot      marks.Slot
+	version   uint32 // the low bits, since a mark has no room for more
+	inherited bool   // from an earlier daemon; it lasts as long as the task, whose handles may not all be known
+}
+
+func (p *taskPages) setLocked(ino file.Ino, id attemptID, f *pagedFile) {
+	if p.files == nil {
+		p.files = map[file.Ino]map[attemptID]*pagedFile{}
+	}
+	if p.files[ino] == nil {
+		p.files[ino] = map[attemptID]*pagedFile{}
+	}
+	p.files[ino][id] = f
+}
+
+func (p *taskPages) recover(slot marks.Slot, m marks.Mark) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.setLocked(file.Ino(m.Value), attemptOf(m), &pagedFile{slot, m.Seconds, true})
+}
+
+// forget removes the marks of the selected tasks.
+func (p *taskPages) forget(table *marks.Table, selected func(attemptID) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for ino := range p.files {
+		p.removeLocked(table, ino, func(id attemptID, _ *pagedFile) bool { return selected(id) })
+	}
+}
+
+// closed follows the last release of a file on this node.
+func (p *taskPages) closed(table *marks.Table, ino file.Ino) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.removeLocked(table, ino, func(_ attemptID, f *pagedFile) bool { return !f.inherited })
+}
+
+func (p *taskPages) removeLocked(table *marks.Table, ino file.Ino, selected func(attemptID, *pagedFile) bool) {
+	maps.DeleteFunc(p.files[ino], func(id attemptID, f *pagedFile) bool {
+		goes := selected(id, f)
+		if goes {
+			table.Remove(f.slot)
+		}
+		return goes
+	})
+	if len(p.files[ino]) == 0 {
+		delete(p.files, ino)
+	}
+}
+
+// readsPages comes before the task's kernel is given pages of a file, as of version or later.
+func (t *task) readsPages(ino file.Ino, version uint64) error {
+	if t == nil {
+		return nil
+	}
+	p := &t.losses.pages
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.files[ino][t.attempt] != nil {
+		return nil
+	}
+	f := &pagedFile{version: uint32(version)}
+	p.setLocked(ino, t.attempt, f)
+	return t.markPagedLocked(ino, f)
+}
+
+// madeVersion follows a change by the task alone, which its pages do not lack.
+func (t *task) madeVersion(ino file.Ino, version uint64) {
+	if t == nil {
+		return
+	}
+	p := &t.losses.pages
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f := p.files[ino][t.attempt]; f != nil && f.version+1 == uint32(version) {
+		f.version++
+		_ = t.markPagedLocked(ino, f) // a version that is too low only causes needless doubt
+	}
+}
+
+func (t *task) markPagedLocked(ino file.Ino, f *pagedFile) (err error) {
+	m := t.attempt.mark(markPaged, uint64(ino))
+	m.Seconds = f.version
+	f.slot, err = t.losses.table.Load().Put(f.slot, m)
+	return err
+}
+
+// inheritedVersion tells whether earlier daemons have given the task's kernel pages of a file.
+func (t *task) inheritedVersion(ino file.Ino) (version uint32, ok bool) {
+	if t == nil {
+		return 0, false
+	}
+	p := &t.losses.pages
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f := p.files[ino][t.attempt]; f != nil {
+		return f.version, f.inherited
+	}
+	return 0, false
+}
+
+// checkTaskPages finds out what the pages of t may lack, given its inheritedVersion. The file has just been refreshed.
+func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *inheritedPages, err error) {
+	n.mu.Lock()
+	version := n.last.Version
+	others := slices.ContainsFunc(n.writers, func(w writer) bool { return w.task != t })
+	n.mu.Unlock()
+	behind := uint64(uint32(version) - paged)
+	pages := &inheritedPages{known: !others && behind == 0}
+	if log, ok := n.fs.cfg.Service.(WriteLog); ok && !others && behind > 0 && behind <= version {
+		pages.changed, pages.known, err = log.Written(ctx, n.ino, version-behind, version)
+	}
+	return pages, err
+}
