@@ -42,7 +42,7 @@ type restartingNode struct {
 	mounted *fs.Mounted
 	table   *handover.Table
 	tasks   []*taskMount
-	host    *work.Attempt // the task without a sandbox that all callers belong to, or nil
+	host    atomic.Pointer[work.Attempt] // the task without a sandbox that all callers belong to, or nil
 }
 
 // A generation is one daemon.
@@ -113,12 +113,12 @@ func (n *restartingNode) config(t *testing.T) fs.Config {
 }
 
 func (n *restartingNode) AnyHostTask() bool                { return true }
-func (n *restartingNode) HostAttempt(uint32) *work.Attempt { return n.host }
+func (n *restartingNode) HostAttempt(uint32) *work.Attempt { return n.host.Load() }
 
 // runHostTask makes the test a task without a sandbox.
 func (n *restartingNode) runHostTask() {
-	n.host = &work.Attempt{Job: 9, Number: 1}
-	n.files.FollowHostTask(&synth.Guest{Attempt: n.host}, n)
+	n.host.Store(&work.Attempt{Job: 9, Number: 1})
+	n.files.FollowHostTask(&synth.Guest{Attempt: n.host.Load()}, n)
 }
 
 func (n *restartingNode) runTask(t *testing.T) *taskMount {
@@ -202,8 +202,8 @@ func (n *restartingNode) replace(t *testing.T, planned bool, gap func()) {
 		m.guest.Adopted = true
 		n.serve(t, m, legacies[m])
 	}
-	if n.host != nil {
-		n.files.FollowHostTask(&synth.Guest{Attempt: n.host, Adopted: true}, n)
+	if n.host.Load() != nil {
+		n.files.FollowHostTask(&synth.Guest{Attempt: n.host.Load(), Adopted: true}, n)
 	}
 	n.files.TasksAdopted()
 	if adopted(); n.holdSettled {
@@ -237,7 +237,7 @@ func eachUser(t *testing.T, test func(t *testing.T, n *restartingNode, data stri
 	t.Run("host", func(t *testing.T) {
 		n := newRestartingNode(t)
 		n.runHostTask()
-		test(t, n, n.data, n.host)
+		test(t, n, n.data, n.host.Load())
 	})
 }
 

@@ -449,7 +449,7 @@ func TestWhatLostNothingGoesOnAfterACrash(t *testing.T) {
 	wantRead(t, reader, "old")
 	wantRead(t, past, "old")
 	wantListing(t, strings.Join(readNames(t, dir, 4096), " "), "f")
-	n.wantLost(t, n.host, false)
+	n.wantLost(t, n.host.Load(), false)
 }
 
 func TestACrashMakesALockedFileStaleAndEndsItsHolder(t *testing.T) {
@@ -459,10 +459,10 @@ func TestACrashMakesALockedFileStaleAndEndsItsHolder(t *testing.T) {
 	locked, beside := open(t, n.data+"/f", unix.O_RDONLY, 0), open(t, n.data+"/f", unix.O_RDWR, 0)
 	check(t, unix.Flock(locked, unix.LOCK_EX))
 	n.restart(t, nil)
-	n.wantLost(t, n.host, false)
+	n.wantLost(t, n.host.Load(), false)
 	n.crash(t, nil)
-	n.wantLost(t, n.host, true)
-	n.host = nil
+	n.wantLost(t, n.host.Load(), true)
+	n.host.Store(nil)
 	for _, fd := range []int{locked, beside} {
 		_, err := unix.Pread(fd, make([]byte, 4), 0)
 		wantErr(t, err, unix.ESTALE)
@@ -485,9 +485,9 @@ func TestATiedHostTaskIsEndedOnlyByACrash(t *testing.T) {
 	n.files.TieHostTask(n.files.HostTaskOf(1))
 	n.holdSettled = true
 	n.restart(t, nil)
-	n.wantLost(t, n.host, false)
+	n.wantLost(t, n.host.Load(), false)
 	n.crash(t, nil) // before the new daemon has tied it again
-	n.wantLost(t, n.host, true)
+	n.wantLost(t, n.host.Load(), true)
 }
 
 func TestAMountThatEndsLosesWhatMayHaveBeenMapped(t *testing.T) {
