@@ -209,7 +209,7 @@ func TestTheLoginFileIsResumedForItsOpener(t *testing.T) {
 	s.Want(`echo >&3; cat <&3`, "bash")
 }
 
-func TestALongCommandFailsInsteadOfHoldingUpARestart(t *testing.T) {
+func TestALongCommandAfterAnotherFailsAtARestart(t *testing.T) {
 	var done journal
 	commands := []synth.Command{
 		{Name: "short", Do: func(context.Context, []string) error { done.add("short"); return nil }},
@@ -227,5 +227,5 @@ func TestALongCommandFailsInsteadOfHoldingUpARestart(t *testing.T) {
 	s.Want(`exec 3< done; printf 'short\nlong\n' > $TMP/lines; cat $TMP/lines > ctl 2> $TMP/error &
 		await 'grep -q long done'`, "")
 	s.Restart()
-	s.Want(`wait; cat $TMP/error - <&3`, "cat: write error: Input/output error\nshort,long")
+	s.Want(`wait; cat $TMP/error - <&3`, "cat: write error: Device or resource busy\nshort,long")
 }

@@ -255,3 +255,23 @@ func TestAFileIsTheSameInodeAfterACrash(t *testing.T) {
 	r.restart(true, nil)
 	r.want(fmt.Sprintf(`cat file /proc/%d/fd/%d`, os.Getpid(), fd), "v\nv")
 }
+
+func TestALongCommandBeginsAgainAfterARestart(t *testing.T) {
+	r := newRestarting(t)
+	var begun atomic.Int64
+	long := synth.Command{Name: "long", Do: func(ctx context.Context, _ []string) error {
+		if begun.Add(1) == 1 {
+			<-ctx.Done()
+		}
+		return ctx.Err()
+	}}
+	r.room.mu.Lock()
+	r.room.extra["ctl"] = synth.Ctl("t/ctl", synth.CtlSpec{Long: "long", Commands: []synth.Command{long}})
+	r.room.mu.Unlock()
+	r.send(`echo long > ctl; echo $?`)
+	until(t, "the command", func() bool { return begun.Load() == 1 })
+	r.restart(false, nil)
+	if r.receive("0"); begun.Load() != 2 {
+		t.Errorf("it was begun %d times, want 2", begun.Load())
+	}
+}

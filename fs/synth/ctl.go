@@ -10,11 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
-	"missingos/srv/dc/retry"
 	"missingos/srv/dc/strict"
 )
 
@@ -45,7 +43,7 @@ type CtlSpec struct {
 	// their own, because the kernel would let only its owner write it.
 	AdminPath string
 	// Long names a command that may take any time. Its ctx has no deadline, and ends when a signal asks the caller to
-	// stop, or soon after the daemon has begun to.
+	// stop, or at a restart. It must then fail without any effect or succeed, because the next daemon runs it again.
 	Long string
 }
 
@@ -113,31 +111,8 @@ func (h *ctlHandle) mayTakeLong(data []byte) bool {
 	return h.ctl.s.Long != "" && bytes.Contains(data, []byte(h.ctl.s.Long))
 }
 
-// longGrace is how long a long command goes on while the daemon stops. All other calls on the mount wait for it.
-const longGrace = 3 * time.Second
-
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	defer beginChange(ctx)()
-	if !h.mayTakeLong(data) {
-		return h.write(ctx, data)
-	}
-	long, cancel := context.WithCancel(ctx)
-	defer cancel()
-	go func() {
-		for !Stopping(long) && retry.Sleep(long, stopSignalPoll) {
-		}
-		retry.Sleep(long, longGrace)
-		cancel()
-	}()
-	n, err := h.write(long, data)
-	if err != nil && long.Err() != nil && Stopping(ctx) { // after EINTR the next daemon would run all lines again
-		return 0, dc.Errorf(dc.Unavailable, "write", h.ctl.path(ctx),
-			"the command was ended because the node's daemon is stopping, and may have taken effect (%v)", err)
-	}
-	return n, err
-}
-
-func (h *ctlHandle) write(ctx context.Context, data []byte) (int, error) {
 	text, err := strict.Text(data)
 	if err != nil {
 		h.cut.Store(h.ctl.s.WholeLines)
@@ -157,6 +132,9 @@ func (h *ctlHandle) write(ctx context.Context, data []byte) (int, error) {
 	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
 	for i, line := range lines {
 		if err := h.ctl.run(ctx, line); err != nil {
+			if i > 0 && Stopping(ctx) && ctx.Err() == context.Canceled { // after EINTR, all lines would run again
+				err = dc.Errorf(dc.Busy, "", "", "the node's daemon is stopping; write this line and the rest again")
+			}
 			path := h.ctl.path(ctx)
 			if len(lines) > 1 {
 				path = fmt.Sprintf("%s line %d", path, i+1)
@@ -202,6 +180,9 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 
 // do gives an ordinary command a deadline if it shares its write with a long one.
 func (f *ctlFile) do(ctx context.Context, c Command, args []string) error {
+	if c.Name == f.s.Long {
+		defer beginLongChange(ctx)()
+	}
 	if _, bounded := ctx.Deadline(); bounded || c.Name == f.s.Long {
 		return c.Do(ctx, args)
 	}

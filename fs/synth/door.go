@@ -100,6 +100,8 @@ type operation struct {
 
 	mu       sync.Mutex
 	changing bool // see beginChange
+
+	long atomic.Bool // see beginLongChange
 }
 
 // ended stands for an operation that ended before anybody asked.

@@ -43,7 +43,7 @@ func (o *operation) giveUp(ctx context.Context, thread uint32) {
 		if !retry.Sleep(ctx, wait) {
 			return
 		}
-		if readStatus(thread).askedToStop() {
+		if o.long.Load() && o.door.ending.Load() || readStatus(thread).askedToStop() {
 			return
 		}
 	}
@@ -76,6 +76,16 @@ func beginChange(ctx context.Context) (end func()) {
 	}
 	set(true)
 	return func() { set(false) }
+}
+
+// beginLongChange lets the end of the connection cancel a change too, until end is called. A restart cannot wait.
+func beginLongChange(ctx context.Context) (end func()) {
+	o, ok := ctx.Value(operationKey{}).(*operation)
+	if !ok {
+		return func() {}
+	}
+	o.long.Store(true)
+	return func() { o.long.Store(false) }
 }
 
 // askedToStop tells whether one of stopSignals waits for a thread. Of those that the process handles only SIGINT

@@ -76,7 +76,9 @@ func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
 	if err = x.copyTree(ctx, top); err == nil && c.Admit != nil {
 		err = c.Admit(x.size)
 	}
-	if err == nil {
+	if err = cmp.Or(err, ctx.Err()); err == nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout) // a cancelled clone has no effect
+		defer cancel()
 		_, err = x.step(ctx, command.DataCloneTree_STEP_FINISH, x.frozen)
 	}
 	if err != nil {
