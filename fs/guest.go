@@ -40,6 +40,7 @@ type taskServer interface {
 	SetAttempt(*work.Attempt)
 	SetLease(deadline time.Duration)
 	LoseDescriptor()
+	EndAfterCrash() error
 }
 
 // Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/jobs.md#shims). left is what Close gave in an earlier daemon,
@@ -91,7 +92,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		tree = &idMap{tree, g.RootID}
 	}
 	options := mountOptions(m.cfg, m.log)
-	t := &ties{tie: tie, held: map[uint64]bool{}}
+	t := &ties{tie: tie, task: task, held: map[uint64]bool{}}
 	hold := func(_ *fuse.InHeader, handle uint64) bool { return t.hold(handle) }
 	traced := newTracer(&tieCalls{tree, d.synth, hold, t.release}, m.cfg.Spans, door, d.synth)
 	traced.guest = g

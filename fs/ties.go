@@ -54,7 +54,8 @@ func (t *tieCalls) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
 
 // ties has the shim of a task with a sandbox kill it when this daemon ends, for as long as it has such a handle.
 type ties struct {
-	tie func(bool) error
+	tie  func(bool) error
+	task taskServer // nil without /dc/data
 
 	mu    sync.Mutex
 	held  map[uint64]bool // by handle
@@ -64,11 +65,17 @@ type ties struct {
 func (t *ties) hold(handle uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.held) == 0 && !t.loose && t.tie(true) != nil {
+	if len(t.held) == 0 && !t.looseLocked() && t.tie(true) != nil {
 		return false
 	}
 	t.held[handle] = true
 	return true
+}
+
+// looseLocked tells whether the shim need not kill the task. If this daemon is killed before it has handed the locks
+// over, the next one must do that instead.
+func (t *ties) looseLocked() bool {
+	return t.loose && (t.task == nil || t.task.EndAfterCrash() == nil)
 }
 
 func (t *ties) holds(handle uint64) bool {
@@ -87,7 +94,7 @@ func (t *ties) handles() []uint64 {
 func (t *ties) loosen() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.loose = true; len(t.held) > 0 {
+	if t.loose = true; len(t.held) > 0 && t.looseLocked() {
 		_ = t.tie(false) // or the task is killed
 	}
 }
@@ -96,7 +103,7 @@ func (t *ties) release(handle uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.held[handle] {
-		if delete(t.held, handle); len(t.held) == 0 && !t.loose {
+		if delete(t.held, handle); len(t.held) == 0 {
 			_ = t.tie(false)
 		}
 	}

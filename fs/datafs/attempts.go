@@ -52,6 +52,9 @@ func (a *Attempts) SetLease(deadline time.Duration) {
 // LoseDescriptor ends that attempt, which has used a descriptor that no daemon can serve any more.
 func (a *Attempts) LoseDescriptor() { a.task.Load().end(lostDescriptor) }
 
+// EndAfterCrash makes that attempt count as lost unless this daemon hands its connection over.
+func (a *Attempts) EndAfterCrash() error { return a.task.Load().countFragile(1) }
+
 // HostTasks tells which callers of the node's own mount belong to tasks. driver.Driver is one.
 type HostTasks interface {
 	AnyHostTask() bool
@@ -65,6 +68,9 @@ func (f *FS) FollowHostTask(g *synth.Guest, tasks HostTasks) *Attempts {
 	a.BeginTask(g, true)
 	return a
 }
+
+// AwaitHostTasks blocks until the tasks without a sandbox that an earlier daemon has left have been adopted.
+func (f *FS) AwaitHostTasks() { f.awaitTasks() }
 
 // taskOf gives the task that a thread belongs to, or nil. On the node's own mount that may read /proc.
 func (f *FS) taskOf(pid uint32) *task {

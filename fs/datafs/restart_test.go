@@ -18,6 +18,7 @@ import (
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/handover"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -216,6 +217,22 @@ func TestTheLockOfATaskThatIsNotResumedIsReleased(t *testing.T) {
 	check(t, flockPatiently(rival))
 	check(t, unix.Flock(rival, unix.LOCK_UN))
 	check(t, unix.Flock(open(t, n.data+"/f", unix.O_RDWR, 0), unix.LOCK_EX|unix.LOCK_NB))
+}
+
+func TestATaskWithALockOutsideDataIsEndedIfARestartBecomesACrash(t *testing.T) {
+	n := newRestartingNode(t)
+	task := n.runTask(t)
+	check(t, unix.Flock(open(t, task.data+"/.dc/ctl", unix.O_RDONLY, 0), unix.LOCK_EX))
+	beginRestart := func() {
+		next, _ := handover.New()
+		n.mounted.BeginRestart(next, true)
+	}
+	beginRestart()
+	n.restart(t, nil)
+	n.wantLost(t, task.guest.Attempt, false)
+	beginRestart()
+	n.crash(t, nil)
+	n.wantLost(t, task.guest.Attempt, true)
 }
 
 func TestADaemonThatComesTooLateEndsTheHoldersOfLocks(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 // open on a member they are local users like any other, unless a rule or somebody's login would then make a difference.
 func (b *set) hostTasks(env *tree.Env) func(*fs.Config) {
 	find := func(pid uint32) *synth.Guest {
+		b.dataFS.AwaitHostTasks() // or a call that has waited for this daemon would be a local user's
 		rules := env.Auth.Rules()
 		if !env.Worker && rules == nil {
 			return nil
