@@ -44,15 +44,14 @@ func reexecAfterFailure(ctx context.Context) error {
 		if firstLimit.Cur == firstLimit.Max {
 			_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: limit.Max, Max: limit.Max})
 		}
-		return program.Exec()
+		return execInstalled()
 	}
 	return errors.New("the daemon was told to stop, and does not start again")
 }
 
 // reloads gives the SIGHUPs of a daemon that has no terminal. With one, that signal means that the terminal has closed.
 func reloads() <-chan os.Signal {
-	if terminal, err := os.Open("/dev/tty"); err == nil {
-		_ = terminal.Close()
+	if hasTerminal() {
 		return nil
 	}
 	signals := make(chan os.Signal, 1)
@@ -73,5 +72,21 @@ func runNode(ctx context.Context, cfg node.Config) error {
 	if ctx.Err() != nil {
 		return nil
 	}
+	return execInstalled()
+}
+
+// execInstalled runs the installed binary. A reload would kill that until it has got as far as reloads.
+func execInstalled() error {
+	if !hasTerminal() {
+		signal.Ignore(syscall.SIGHUP)
+	}
 	return program.Exec()
+}
+
+func hasTerminal() bool {
+	terminal, err := os.Open("/dev/tty")
+	if err == nil {
+		_ = terminal.Close()
+	}
+	return err == nil
 }

@@ -12,6 +12,7 @@ import (
 	"missingos/fs"
 	"missingos/fs/keeper"
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/retry"
 )
@@ -150,7 +151,14 @@ func (n *Node) beginRestart(ctx context.Context) {
 	if !n.keepTasks || n.aborted || k.stop == nil {
 		return
 	}
-	if k.current = k.stop(); k.current == nil {
+	if k.current = k.stop(); k.current != nil && chans.Closed(k.current.Exited()) {
+		k.current.Stop()
+		k.current = nil
+	}
+	if k.current == nil { // it has just ended, or the cluster has just been finalized
+		k.current, _ = n.startKeeper(n.mounted.Load())
+	}
+	if k.current == nil {
 		return
 	}
 	next, _ := handover.New()

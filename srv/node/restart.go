@@ -107,12 +107,13 @@ func (s *daemonServer) reloadOn(signals <-chan os.Signal) (stop func()) {
 				return
 			case <-signals:
 			}
-			if version, err := s.checkInstalled(ctx); err != nil {
-				s.n.log.Error("cannot reload, so the node keeps running", "err", err)
-			} else {
+			if version, err := s.checkInstalled(ctx); err == nil {
 				s.n.log.Info("restarting", "installed", version)
 				s.restarting.Store(true)
 				s.n.end(ErrReexec)
+				return
+			} else if ctx.Err() == nil {
+				s.n.log.Error("cannot reload, so the node keeps running", "err", err)
 			}
 		}
 	})
