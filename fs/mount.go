@@ -226,7 +226,7 @@ func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
 // Path is the mount point, absolute and without symbolic links.
 func (m *Mounted) Path() string { return m.path }
 
-// Done is closed when the tree is detached, by Unmount or from outside, or is suspended, and everything of it has ended.
+// Done is closed when the tree has been detached, by Unmount or from outside, or suspended, and all of it has ended.
 func (m *Mounted) Done() <-chan struct{} { return m.done }
 
 // Unmount detaches the tree and waits until all its goroutines have ended, at most as long as ctx lasts. While somebody holds
@@ -299,7 +299,8 @@ func prepare(path string, log *slog.Logger) (string, error) {
 			return path, emptyDir(path)
 		}
 		if !at.Ours() {
-			return "", dc.Errorf(dc.Busy, "mount", path, "a file system of type %s (%s) is mounted there; choose another mount point", at.Type, at.Source)
+			return "", dc.Errorf(dc.Busy, "mount", path,
+				"a file system of type %s (%s) is mounted there; choose another mount point", at.Type, at.Source)
 		}
 		// The keeper of another node's directory does not answer either, but it gives up.
 		if alive(path, dc.JobRestartLease+probeTimeout) {

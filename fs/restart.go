@@ -68,9 +68,10 @@ func (m *Mounted) Suspend(ctx context.Context) error {
 	return err
 }
 
-// UnmountIfUnused follows [Mounted.Suspend]. It removes the mount, and returns true, unless that would disturb a program.
+// UnmountIfUnused follows [Mounted.Suspend]. It removes the mount and returns true, unless a program would notice.
 func (m *Mounted) UnmountIfUnused() bool {
-	return !m.leftTasks.Load() && m.own.connection.files.Load() <= 0 && mounts.UnmountIfUnused(m.path, m.device.Connection)
+	used := m.leftTasks.Load() || m.own.connection.files.Load() > 0
+	return !used && mounts.UnmountIfUnused(m.path, m.device.Connection)
 }
 
 // A service is a connection with the servers behind it: the node's own mount, or a task's.

@@ -167,7 +167,8 @@ func TestPipelinedRequestsAreAnsweredInOrderOverARestart(t *testing.T) {
 }
 
 func TestAnswersGoOnWithoutAGapOrARepeat(t *testing.T) {
-	for file, last := range map[string]string{"count": "100000", "short": "50000", "stream": "100000", "listing": "1000"} {
+	lastLines := map[string]string{"count": "100000", "short": "50000", "stream": "100000", "listing": "1000"}
+	for file, last := range lastLines {
 		t.Run(file, func(t *testing.T) {
 			s := readyMade(t)
 			if file == "count" || file == "short" {

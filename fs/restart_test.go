@@ -228,7 +228,8 @@ func TestAWaitThatIsInterruptedDuringARestartEnds(t *testing.T) {
 
 func TestAfterACrashOnlyWhatLostNothingGoesOn(t *testing.T) {
 	r := newRestarting(t)
-	r.want(`mkdir -p a/b; exec 3<counter 4<counter 5<counter 6<a; cd a/b; flock 5; dd bs=9 count=1 status=none <&4`, "1")
+	r.want(`mkdir -p a/b; exec 3<counter 4<counter 5<counter 6<a; cd a/b; flock 5`, "")
+	r.want(`dd bs=9 count=1 status=none <&4`, "1")
 	r.restart(true, nil)
 	r.want(`dd bs=9 count=1 status=none <&3; /bin/pwd; ls /dev/fd/6/`, "1\n"+r.m.Path()+"/t/a/b\nb")
 	r.want(`head -n 1 <&4`, "~Stale file handle")

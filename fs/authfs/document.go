@@ -234,7 +234,8 @@ func (h *documentHandle) Suspend(context.Context) (json.RawMessage, error) {
 func (d *document) resume(ctx context.Context, saved savedDocument) *documentHandle {
 	h := &documentHandle{
 		d: d, opener: caller(ctx), atEnd: saved.AtEnd, visible: saved.Visible, closes: saved.Closes.Restore(),
-		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty, refused: saved.Refused.Restore(),
+		seen: saved.Seen, text: saved.Text, appends: saved.Appends, dirty: saved.Dirty,
+		refused: saved.Refused.Restore(),
 	}
 	if saved.Settles {
 		h.settled = make(chan struct{})

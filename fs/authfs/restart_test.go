@@ -15,9 +15,10 @@ func TestHalfADocumentIsNotCommittedAtARestart(t *testing.T) {
 	var content atomic.Pointer[[]byte]
 	content.Store(new([]byte("old\n")))
 	file := authfs.Document("auth/policy", authfs.DocumentSpec{
-		Max: dc.KiB, Size: func(context.Context) int64 { return 0 }, MayWrite: func(context.Context) error { return nil },
-		Read:   func(context.Context) ([]byte, error) { return *content.Load(), nil },
-		Commit: func(_ context.Context, text []byte, _ bool) error { content.Store(&text); return nil },
+		Max: dc.KiB, Size: func(context.Context) int64 { return 0 },
+		MayWrite: func(context.Context) error { return nil },
+		Read:     func(context.Context) ([]byte, error) { return *content.Load(), nil },
+		Commit:   func(_ context.Context, text []byte, _ bool) error { content.Store(&text); return nil },
 	})
 	s := restarttest.NewShell(t, "auth", func() synth.Dir {
 		return synth.Static("auth", synth.Named{Name: "policy", Node: file})

@@ -171,7 +171,8 @@ func (p *pageDropper) wanted(thread uint32, name string) (file.Ino, bool) {
 
 // drop blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel may wait for.
 func (p *pageDropper) drop(ctx context.Context, dataDir string, ino file.Ino) error {
-	err := p.open(ctx, selfcall.Call{Dir: []byte(dataDir), Name: strconv.AppendUint([]byte(pagesName), uint64(ino), 10)})
+	name := strconv.AppendUint([]byte(pagesName), uint64(ino), 10)
+	err := p.open(ctx, selfcall.Call{Dir: []byte(dataDir), Name: name})
 	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
 	if err != nil && !errors.Is(err, unix.EACCES) {
 		return dc.Errorf(dc.Unavailable, "lock", ino.String(), "the kernel has not dropped old pages of the file: %w", err)

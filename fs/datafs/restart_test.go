@@ -265,7 +265,8 @@ func TestARemovedFileIsKeptDuringARestart(t *testing.T) {
 		for i := range fds {
 			check(t, os.Remove(fmt.Sprint(n.other, "/", i, "/f")))
 		}
-		for began := time.Now(); time.Since(began) < 4*time.Second; time.Sleep(50 * time.Millisecond) { // several sweeps
+		// Several sweeps run meanwhile.
+		for began := time.Now(); time.Since(began) < 4*time.Second; time.Sleep(50 * time.Millisecond) {
 			for _, ino := range inos {
 				check(t, exists(ino))
 			}

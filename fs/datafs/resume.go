@@ -262,7 +262,8 @@ func (h *handle) load() error {
 	case n.loading <- struct{}{}:
 		defer func() { <-n.loading }()
 	case <-ctx.Done():
-		return dc.Errorf(dc.Unavailable, "open", n.ino.String(), "waited for the file to be opened again: %w", ctx.Err())
+		return dc.Errorf(dc.Unavailable, "open", n.ino.String(),
+			"waited for the file to be opened again: %w", ctx.Err())
 	}
 	if !n.unloaded.Load() {
 		return nil

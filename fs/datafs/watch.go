@@ -59,7 +59,8 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 			f.watches.remove(who.UID)
 			return nil, err
 		}
-		return synth.ResumablePipe(dc.WithPrincipal(ctx, who), func(ctx context.Context, emit func([]byte) error) error {
+		ctx = dc.WithPrincipal(ctx, who)
+		return synth.ResumablePipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
 			defer f.watches.remove(who.UID)
 			defer w.Close()
 			return copyChanges(ctx, w, emit)

@@ -38,7 +38,8 @@ func (l *loader) resume(ctx context.Context) error {
 	if !ok {
 		return err
 	}
-	l.partial, l.answer, l.lines, l.rows, l.reached = saved.Partial, saved.Answer, saved.Lines, saved.Rows, saved.Reached
+	l.partial, l.answer = saved.Partial, saved.Answer
+	l.lines, l.rows, l.reached = saved.Lines, saved.Rows, saved.Reached
 	l.format, l.failed, l.asked, l.refused = saved.Format, saved.Failed.Restore(), saved.Asked, saved.Refused
 	l.begun, l.keepGoing = saved.Begun, saved.KeepGoing
 	for line, why := range saved.Rejected {

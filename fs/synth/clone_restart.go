@@ -63,7 +63,8 @@ func (h *cloneHandle) resume(ctx context.Context) error {
 	}
 	if w := h.f.s.Writers; w != nil && saved.Writers != nil {
 		restored := saved.Writers.Restore()
-		w.opener, w.thread, w.processes, w.killed = restored.opener, restored.thread, restored.processes, restored.killed
+		w.opener, w.thread = restored.opener, restored.thread
+		w.processes, w.killed = restored.processes, restored.killed
 	}
 	if saved.Answer != nil {
 		h.answer, err = saved.Answer.resume(ctx, func(ctx context.Context) (Source, error) {

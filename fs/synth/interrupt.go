@@ -43,7 +43,11 @@ func (o *operation) giveUp(ctx context.Context, thread uint32) {
 		if !retry.Sleep(ctx, wait) {
 			return
 		}
-		if o.long.Load() && o.door.ending.Load() || readStatus(thread).askedToStop() {
+		status, ending := readStatus(thread), o.door.ending.Load()
+		if ending && status == nil && !o.long.Load() { // a restart would make a cancelled change again
+			continue
+		}
+		if ending && o.long.Load() || status.askedToStop() {
 			return
 		}
 	}

@@ -142,7 +142,9 @@ func (s *Server) inherit(n savedNode) {
 }
 
 // persist repeats an open while the cluster cannot be reached, until ctx ends.
-func (s *Server) persist(ctx context.Context, turns chan struct{}, by SavedOpener, open func(context.Context) error) error {
+func (s *Server) persist(
+	ctx context.Context, turns chan struct{}, by SavedOpener, open func(context.Context) error,
+) error {
 	once := func() error {
 		turns <- struct{}{}
 		defer func() { <-turns }()

@@ -36,7 +36,7 @@ type convoyKey struct {
 	// for them.
 	continues  bool
 	shortLease bool // of gets; see WithShortLease
-	// The rest is of changes by path, which are checked for the principal of the batch.
+	// These fields are set only for changes by path, which are checked for the principal of the batch.
 	groups string
 	perm   dc.Perm // of the table
 }

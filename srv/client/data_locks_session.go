@@ -46,7 +46,8 @@ type fileSession struct {
 func newFileSession(k *fileLocks, id uint64) *fileSession {
 	ctx, stop := context.WithCancel(k.d.c.own())
 	s := &fileSession{
-		k: k, id: id, stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1), doubts: make(chan struct{}, 1), listen: make(chan struct{}, 1),
+		k: k, id: id, stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1),
+		doubts: make(chan struct{}, 1), listen: make(chan struct{}, 1),
 		known: make(chan struct{}), files: map[file.Ino]*lockedFile{}, delegated: map[file.Ino]*lockedFile{},
 	}
 	k.running.Go(func() { s.keep(ctx) })

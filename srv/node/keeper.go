@@ -55,7 +55,9 @@ func (n *Node) takeMount(cfg *fs.Config) (err error) {
 	if k.earlier != nil {
 		m, device, table, err := k.earlier.Take(k.inherited)
 		if k.earlier = nil; err == nil {
-			cfg.Earlier = &fs.Device{FD: device, Path: m.Path, Connection: m.Connection, Request: m.Request, Answer: m.Answer}
+			cfg.Earlier = &fs.Device{
+				FD: device, Path: m.Path, Connection: m.Connection, Request: m.Request, Answer: m.Answer,
+			}
 			k.table, err = handover.OpenTable(table)
 		}
 		if err != nil {
@@ -97,7 +99,7 @@ func (n *Node) keepMount(m *fs.Mounted) {
 
 var errNoKeeper = errors.New("no keeper is wanted yet")
 
-// startKeeper starts none before the cluster is finalized, because a daemon of 0.12 would take its mount for a live one.
+// startKeeper starts none before the cluster is finalized: a daemon of 0.12 would take its mount for a live one.
 func (n *Node) startKeeper(m *fs.Mounted) (*keeper.Keeper, error) {
 	if len(n.cfg.Keeper) == 0 || n.allowsFormat013() != nil {
 		return nil, errNoKeeper

@@ -19,8 +19,8 @@ func RemoveStaleMount(dir, mount string) error {
 	return fs.RemoveStale(cfg.Mount)
 }
 
-// EndKeptMount removes the mount that a keeper holds for the next daemon of dir. Without force it removes only that of a
-// daemon that has crashed, and only if nothing uses it. It does nothing while a daemon runs.
+// EndKeptMount removes the mount that a keeper holds for the next daemon of dir. Without force it removes only that of
+// a daemon that has crashed, and only if nothing uses it. It does nothing while a daemon runs.
 func EndKeptMount(dir string, force bool) error {
 	if !keeper.Runs(dir) {
 		return nil

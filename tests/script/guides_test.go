@@ -44,7 +44,7 @@ func TestPostgreSQLGuide(t *testing.T) {
 	}
 	need.Program(t, "psql", "pg_isready", "pg_ctlcluster")
 	if sandbox, err := condition("sandbox"); err != nil || !sandbox {
-		t.Skip("volumes need sandboxes", err)
+		need.Missing(t, fmt.Sprintf("support for sandboxes (%v)", err))
 	}
 	t.Parallel()
 	followGuide(t, up(t, time.Minute), "../../docs/postgresql.md")

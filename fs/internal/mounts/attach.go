@@ -44,7 +44,7 @@ func mountAsRoot(path, options string) (device int, err error) {
 	if device, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
 		return 0, err
 	}
-	options += fmt.Sprintf(",fd=%d,rootmode=%o,user_id=%d,group_id=%d", device, unix.S_IFDIR, os.Geteuid(), os.Getegid())
+	options += fmt.Sprintf(",fd=%d,rootmode=%o,user_id=0,group_id=%d", device, unix.S_IFDIR, os.Getegid())
 	if err = unix.Mount(Name, path, "fuse."+Name, unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
 		_ = unix.Close(device)
 	}

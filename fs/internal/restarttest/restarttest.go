@@ -11,8 +11,8 @@ import (
 )
 
 // Restart suspends m and returns the mount that takes it over. successor runs while nobody serves. It may put values
-// into left, as a tree does that closes, take them out again, as one does that opens, and returns the new configuration.
-// If it sets Inherited to an empty state, what m has saved is lost. The test must unmount the result.
+// into left, as a tree does that closes, take them out again, as one does that opens, and returns the new
+// configuration. If it sets Inherited to an empty state, what m has saved is lost. The test must unmount the result.
 func Restart(t testing.TB, m *fs.Mounted, successor func(left *handover.State) fs.Config) *fs.Mounted {
 	t.Helper()
 	var device fs.Device

@@ -69,7 +69,8 @@ func Main() int {
 		}
 		fd, err := call.Open()
 		errno, _ := err.(unix.Errno)
-		_ = daemon.Send(errno) // first: before Linux 5.16, a close waits for the inode's lock, which the daemon may hold
+		// The answer comes first. Before Linux 5.16, a close waits for the inode's lock, which the daemon may hold.
+		_ = daemon.Send(errno)
 		if err == nil {
 			_ = unix.Close(fd)
 		}

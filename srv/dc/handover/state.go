@@ -28,7 +28,7 @@ func New() (_ *State, started func()) {
 	return s, s.Resuming()
 }
 
-// Marshal encodes a value as JSON. It refuses a string that is not UTF-8, which JSON would change: use []byte for those.
+// Marshal encodes a value as JSON. It refuses a string that is not UTF-8, which JSON would change; use []byte.
 func Marshal[T any](value T) (json.RawMessage, error) {
 	text, err := json.Marshal(value)
 	if bytes.Contains(bytes.ReplaceAll(text, []byte(`\\`), nil), []byte(`\ufffd`)) {
