@@ -77,15 +77,25 @@ func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
 		err = c.Admit(x.size)
 	}
 	if err = cmp.Or(err, ctx.Err()); err == nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout) // a cancelled clone has no effect
-		defer cancel()
-		_, err = x.step(ctx, command.DataCloneTree_STEP_FINISH, x.frozen)
+		err = x.finish(ctx)
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cloneCancel)
 		defer cancel()
 		_, _ = x.step(ctx, command.DataCloneTree_STEP_CANCEL, x.frozen) // or its hold runs out
 	}
+	return err
+}
+
+// finish keeps the deadline of ctx but cannot be cancelled, so that a cancelled clone has no effect.
+func (x *cloning) finish(ctx context.Context) error {
+	last := context.WithoutCancel(ctx)
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		last, cancel = context.WithDeadline(last, deadline)
+		defer cancel()
+	}
+	_, err := x.step(last, command.DataCloneTree_STEP_FINISH, x.frozen)
 	return err
 }
 
