@@ -200,29 +200,50 @@ func wantTrash(t *testing.T, top, want string) {
 	wantListing(t, strings.Join(slices.Sorted(slices.Values(list(t, top+"/.dc/trash"))), " "), want)
 }
 
-// However long the space of the first entry takes to come back, the second is not needed.
+// The space of the first entry is slow to come back, but the second is not needed.
 func TestTrashIsEmptiedWhenSpaceRunsOut(t *testing.T) {
 	t.Parallel()
-	var slow atomic.Bool
+	// Only the blocks of the first entry are held back.
+	var slow atomic.Pointer[[]file.BlockID]
+	isSlow := func(id []byte) bool {
+		ids := slow.Load()
+		return ids != nil && slices.ContainsFunc(*ids, func(b file.BlockID) bool { return slices.Equal(b.Bytes(), id) })
+	}
 	delay := func(ctx context.Context, request any, deliver func(context.Context) error) error {
-		if _, ok := request.(*dcpb.BlockDeleteRequest); ok && slow.Load() {
+		if q, ok := request.(*dcpb.BlockDeleteRequest); ok && slices.ContainsFunc(q.Blocks, isSlow) {
 			return dc.Errorf(dc.Busy, "", "", "not yet")
 		}
 		return deliver(ctx)
 	}
-	a := smallDisk(t, datatest.Through(delay))
+	c := datatest.New(t, 1, datatest.Through(delay), datatest.StoreBytes(64*dc.MiB), datatest.Care(-1))
+	a := mount(t, c, 1)
+	check(t, ctl(a, "trash 7d"))
 	large := pattern(40 * dc.MiB)
 	write(t, a+"/old", large)
 	write(t, a+"/recent", "small")
 	check(t, os.Remove(a+"/old"))
 	check(t, os.Remove(a+"/recent"))
-	slow.Store(true)
-	for len(list(t, a+"/.dc/trash")) == 2 {
+	slow.Store(new(c.Store(1).Blocks()))
+	var emptied atomic.Pointer[time.Time]
+	go func() {
+		for ; t.Context().Err() == nil && emptied.Load() == nil; time.Sleep(100 * time.Millisecond) {
+			if entries, err := os.ReadDir(a + "/.dc/trash"); err == nil && len(entries) < 2 {
+				emptied.Store(new(time.Now()))
+			}
+		}
+	}()
+	// Writes are refused for much longer than a round takes. But one can take half a minute, and after a whole minute
+	// the next round is right to begin.
+	for at := emptied.Load(); at == nil || time.Since(*at) < file.TrashWait; at = emptied.Load() {
 		wantErr(t, os.WriteFile(a+"/new", []byte(large), 0o644), unix.ENOSPC)
 	}
-	wantErr(t, os.WriteFile(a+"/new", []byte(large), 0o644), unix.ENOSPC)
-	slow.Store(false)
-	writeWhenThereIsRoom(t, a+"/new", pattern(36*dc.MiB))
+	// The release of the last write goes on trying to publish it, and would take the space when that comes back.
+	for err := os.Truncate(a+"/new", 0); err != nil; err = os.Truncate(a+"/new", 0) {
+		wantErr(t, err, unix.ENOSPC)
+	}
+	slow.Store(nil)
+	// This needs the first entry's space. Refused writes may still hold 24 MiB, and both must not fill the disk.
+	writeWhenThereIsRoom(t, a+"/new", pattern(25*dc.MiB))
 	wantTrash(t, a, "recent")
 	wantErr(t, os.WriteFile(a+"/more", []byte(large), 0o644), unix.ENOSPC)
 	check(t, os.Remove(a+"/new"))
