@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/ctl/reexec"
+	"missingos/fs/keeper"
 	"missingos/srv/node"
 )
 
@@ -61,6 +62,7 @@ func reloads() <-chan os.Signal {
 
 // runNode runs a node. After `dcctl node restart` or SIGHUP it runs the installed binary in place of this process.
 func runNode(ctx context.Context, cfg node.Config) error {
+	keeper.CloseInherited()
 	cfg.CheckInstalled, cfg.Reexec = program.Check, func() error { return reexecAfterFailure(ctx) }
 	cfg.Reload = reloads()
 	err := node.Run(ctx, cfg)

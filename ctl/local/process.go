@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/keeper"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
 )
 
@@ -30,6 +31,7 @@ func (c *Cluster) start(ctx context.Context, n int, ports *reservations) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	keeper.CloseInherited() // or a child would wait for this daemon before it is started
 	log, err := os.OpenFile(c.LogFile(n), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
@@ -110,8 +112,19 @@ func (c *Cluster) signal(n int, sig syscall.Signal) error {
 	return syscall.Kill(pid, sig)
 }
 
+// closeInherited lets this process exit while the daemon is away. It waits only briefly, since one may be paused.
+func closeInherited(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	wait := keeper.CloseInherited()
+	_, _ = chans.Await(ctx, 0, func() error { wait(); return nil })
+}
+
+const closeTimeout = 3 * time.Second
+
 // Kill ends node n's daemon as a crash would: SIGKILL. It returns when the process is gone.
 func (c *Cluster) Kill(ctx context.Context, n int) error {
+	closeInherited(ctx)
 	if err := c.signal(n, syscall.SIGKILL); err != nil {
 		return err
 	}
@@ -120,6 +133,7 @@ func (c *Cluster) Kill(ctx context.Context, n int) error {
 
 // Stop ends node n's daemon cleanly: SIGTERM.
 func (c *Cluster) Stop(ctx context.Context, n int) error {
+	closeInherited(ctx)
 	if err := c.signal(n, syscall.SIGTERM); err != nil {
 		return err
 	}

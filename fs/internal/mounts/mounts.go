@@ -14,6 +14,7 @@ const Name = "dc"
 
 // An Entry is a line of /proc/self/mountinfo, proc(5).
 type Entry struct {
+	ID         string
 	Connection string // the number of its connection, for FUSE
 	Root       string // the directory of the file system that is mounted
 	Path       string
@@ -48,7 +49,7 @@ func parseEntry(line string) (Entry, bool) {
 	if major != "0" { // as for all FUSE mounts
 		minor = front[2]
 	}
-	return Entry{minor, front[3], unescape.Replace(front[4]), back[0], unescape.Replace(back[1])}, true
+	return Entry{front[0], minor, front[3], unescape.Replace(front[4]), back[0], unescape.Replace(back[1])}, true
 }
 
 var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)

@@ -1,0 +1,34 @@
+package mounts
+
+import (
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Inherited lists the descriptors of files in any tree that this process has from its parent, except the standard three.
+func Inherited() (fds []int) {
+	table, _ := os.ReadFile("/proc/self/mountinfo")
+	trees := map[string]bool{}
+	for line := range strings.Lines(string(table)) {
+		if e, _ := parseEntry(line); e.Ours() {
+			trees[e.ID] = true
+		}
+	}
+	entries, _ := os.ReadDir("/proc/self/fdinfo")
+	for _, e := range entries {
+		fd, _ := strconv.Atoi(e.Name())
+		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0)
+		if fd <= unix.Stderr || err != nil || flags&unix.FD_CLOEXEC != 0 { // Go opens all with that flag
+			continue
+		}
+		info, _ := os.ReadFile("/proc/self/fdinfo/" + e.Name())
+		_, rest, _ := strings.Cut(string(info), "mnt_id:")
+		if id, _, _ := strings.Cut(rest, "\n"); trees[strings.TrimSpace(id)] {
+			fds = append(fds, fd)
+		}
+	}
+	return fds
+}
