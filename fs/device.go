@@ -63,10 +63,10 @@ func negotiate(server *fuse.ProtocolServer, request []byte) []byte {
 func (m *Mounted) takeOver(d Device, server *fuse.ProtocolServer) bool {
 	var why string
 	path, _ := resolve(m.cfg.Mountpoint)
-	switch now, _ := mounts.ConnectionAt(path); {
+	switch {
 	case path != d.Path:
 		why = "the mount point has changed"
-	case now != d.Connection || !mounts.Connected(d.FD):
+	case !mounts.IsAt(path, d.Connection) || !mounts.Connected(d.FD):
 		why = "it was unmounted or aborted"
 	case !sameTerms(negotiate(server, d.Request), d.Answer):
 		why = "this version needs other FUSE options"

@@ -68,14 +68,10 @@ func Unmount(path string, lazy bool) error {
 
 // Remove unmounts path lazily, if that connection is still mounted there.
 func Remove(path, connection string) error {
-	mounted := func() bool {
-		now, ok := ConnectionAt(path)
-		return ok && now == connection
-	}
-	if !mounted() {
+	if !IsAt(path, connection) {
 		return nil
 	}
-	if err := Unmount(path, true); err != nil && mounted() { // or another process was quicker
+	if err := Unmount(path, true); err != nil && IsAt(path, connection) { // or another process was quicker
 		return err
 	}
 	return nil

@@ -8,14 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Inherited lists the descriptors of files in any tree that this process has from its parent, except the standard three.
+// Inherited lists the descriptors of files in any tree that this process has from its parent, except 0 to 2.
 func Inherited() (fds []int) {
-	table, _ := os.ReadFile("/proc/self/mountinfo")
+	table, _ := readTable("/proc/self")
 	trees := map[string]bool{}
-	for line := range strings.Lines(string(table)) {
-		if e, _ := parseEntry(line); e.Ours() {
-			trees[e.ID] = true
-		}
+	for _, e := range table {
+		trees[e.ID] = e.Ours()
 	}
 	entries, _ := os.ReadDir("/proc/self/fdinfo")
 	for _, e := range entries {

@@ -27,16 +27,27 @@ func (e Entry) Ours() bool { return e.Type == "fuse."+Name }
 
 // At finds the mount on top at path.
 func At(path string) (at Entry, ok bool, err error) {
-	table, err := os.ReadFile("/proc/self/mountinfo")
+	table, err := readTable("/proc/self")
 	if err != nil {
 		return Entry{}, false, dc.Errorf(dc.Internal, "mount", path, "%w", err)
 	}
-	for line := range strings.Lines(string(table)) {
-		if e, valid := parseEntry(line); valid && e.Path == path {
+	for _, e := range table {
+		if e.Path == path {
 			at, ok = e, true
 		}
 	}
 	return at, ok, nil
+}
+
+// readTable lists the mounts that a process sees. dir is its directory in /proc.
+func readTable(dir string) (table []Entry, err error) {
+	text, err := os.ReadFile(dir + "/mountinfo")
+	for line := range strings.Lines(string(text)) {
+		if e, valid := parseEntry(line); valid {
+			table = append(table, e)
+		}
+	}
+	return table, err
 }
 
 func parseEntry(line string) (Entry, bool) {
@@ -60,11 +71,16 @@ func ConnectionAt(path string) (number string, ok bool) {
 	return at.Connection, ok && err == nil && at.Ours()
 }
 
+// IsAt tells whether a connection is still the one that is mounted at path.
+func IsAt(path, connection string) bool {
+	now, ok := ConnectionAt(path)
+	return ok && now == connection
+}
+
 // UnmountIfUnused unmounts a connection from path, unless a process has a file or directory of that mount open or is in
 // a call on it, or the connection has a bind mount.
 func UnmountIfUnused(path, connection string) bool {
-	now, ok := ConnectionAt(path)
-	return ok && now == connection && !isBound(path, connection) && Unmount(path, false) == nil
+	return IsAt(path, connection) && !isBound(path, connection) && Unmount(path, false) == nil
 }
 
 // isBound looks for bind mounts, which do not make a mount busy. In other mount namespaces it counts only those of
@@ -78,9 +94,9 @@ func isBound(path, connection string) bool {
 			continue
 		}
 		seen[namespace] = true
-		table, _ := os.ReadFile(dir + "/mountinfo") // the process may have ended
-		for line := range strings.Lines(string(table)) {
-			if e, _ := parseEntry(line); e.Connection == connection && (e.Root != "/" || i == 0 && e.Path != path) {
+		table, _ := readTable(dir) // the process may have ended
+		for _, e := range table {
+			if e.Connection == connection && (e.Root != "/" || i == 0 && e.Path != path) {
 				return true
 			}
 		}
