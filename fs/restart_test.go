@@ -22,6 +22,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/handover"
+	"missingos/tests/need"
 )
 
 // A counter is a stream whose reads give the lines 1, 2, 3 and so on. One with forgets ignores its saved state.
@@ -87,7 +88,7 @@ func newRestarting(t *testing.T) *restarting {
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Table: r.table,
 	}
 	if r.m, err = fs.Mount(r.cfg); err != nil {
-		t.Skipf("cannot mount here: %v", err)
+		need.Missing(t, "a way to mount FUSE ("+err.Error()+")")
 	}
 	cmd := exec.Command("bash")
 	in, err := cmd.StdinPipe()

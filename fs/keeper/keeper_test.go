@@ -12,6 +12,7 @@ import (
 
 	"missingos/fs/internal/mounts"
 	"missingos/srv/dc/handover"
+	"missingos/tests/need"
 )
 
 func TestMain(m *testing.M) {
@@ -33,7 +34,7 @@ func newRig(t *testing.T) *rig {
 	r := &rig{T: t, dir: t.TempDir(), mount: Mount{Path: t.TempDir(), Request: []byte("init")}}
 	device, err := mounts.Mount(r.mount.Path, 1<<16)
 	if err != nil {
-		t.Skipf("cannot mount here: %v", err)
+		need.Missing(t, "a way to mount FUSE ("+err.Error()+")")
 	}
 	defer unix.Close(device)
 	r.mount.Connection, _ = mounts.ConnectionAt(r.mount.Path)

@@ -22,6 +22,7 @@ import (
 	"missingos/srv/lock"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/tests/need"
 )
 
 // A daemon serves /dc/kv with locks as node 1, and can be restarted. other is the same tree on node 2.
@@ -45,7 +46,7 @@ func newDaemon(t *testing.T) *daemon {
 	t.Cleanup(func() { _ = otherLocks.Close(context.Background()) })
 	other, err := fs.Mount(d.config(filepath.Join(t.TempDir(), "dc"), 2, kvfs.NewWithLocks(d.store, otherLocks)))
 	if err != nil {
-		t.Skipf("cannot mount here: %v", err)
+		need.Missing(t, "a way to mount FUSE ("+err.Error()+")")
 	}
 	t.Cleanup(func() { d.must(other.Unmount(context.Background())) })
 	d.mount, err = fs.Mount(d.open(filepath.Join(t.TempDir(), "dc"), nil))
