@@ -73,7 +73,11 @@ var libraries = []struct {
 	{"github.com/dgraph-io/badger", []string{"storage", "tests"}, "the disk is storage's alone"},
 	{"google.golang.org/grpc", []string{"srv", "consensus/transport", "ctl", "tests"}, "transport lives in srv and consensus/transport"},
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
-	{"os/exec", []string{"scheduler/driver", "scheduler/agent", "ctl", "fs", "tests"}, "processes are run by task drivers and the local cluster (fs: fusermount3 and dc-shim only)"},
+	{
+		"os/exec",
+		[]string{"scheduler/driver", "scheduler/agent", "ctl", "fs", "tests"},
+		"processes are run by task drivers and the local cluster (fs: fusermount3 and dc-shim only)",
+	},
 }
 
 // forbidden says which room must not import which.
@@ -129,7 +133,8 @@ func TestRoomsImportOnlyDownwards(t *testing.T) {
 // The node knows trees only through srv/tree, so what it may import is a closed list.
 func TestTheNodeImportsNoTree(t *testing.T) {
 	allowed := []string{
-		"consensus", "consensus/logstore", "consensus/transport", "fs", "fs/keeper", "fs/synth", "storage", "storage/command",
+		"consensus", "consensus/logstore", "consensus/transport", "fs", "fs/keeper", "fs/synth",
+		"storage", "storage/command",
 		"srv/client", "srv/dcpb", "srv/pki", "srv/replica", "srv/rpc", "srv/tree", "srv/tree/builtin",
 		"srv/meta", "storage/machine/meta", // to found a cluster and to read its map
 		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",

@@ -181,7 +181,8 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, x := range c.nodes {
 		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
 		x.connect = func() {
-			x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
+			base := client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012})
+			x.client = client.NewData(base, client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
 			x.files = writeback.New(x.client, writeback.Config{Node: x.id, Format012: o.format012, Clock: clock})
 		}
 		x.connect()

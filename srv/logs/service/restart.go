@@ -65,7 +65,7 @@ func (q *Search) Save() SavedSearch {
 	spans := slices.Clone(q.spans)
 	for _, node := range slices.Sorted(maps.Keys(q.passed)) {
 		i := slices.IndexFunc(spans, func(sp span) bool { return sp.Name == node })
-		if i < 0 { // it did not answer at first
+		if i < 0 { // the node has no span, since it was silent when the search began
 			i, spans = len(spans), append(spans, span{source: source{Member: q.s.members(node)[0]}})
 		}
 		if sp := &spans[i]; q.passed[node] > sp.upTo {
