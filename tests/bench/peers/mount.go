@@ -21,8 +21,13 @@ type mountLoad struct {
 	name, tree string
 	file       func(name string) error
 	etcd       func(c caller, ctx context.Context, key string) error
-	rows       int // that all callers go through in turn; if 0, each caller has one row
+	rows       int // that all callers go through in turn, or ownRow or newRows
 }
+
+const (
+	ownRow  = 0  // each caller has one row
+	newRows = -1 // each call has a name that was never used
+)
 
 func putFile(name string) error { return os.WriteFile(name, mountValue, 0o644) }
 
@@ -55,12 +60,13 @@ func flock(fd, how int) error {
 func putKey(c caller, ctx context.Context, key string) error { return c.put(ctx, key, mountValue) }
 
 var mountLoads = []mountLoad{
-	{"kv put", "kv", putFile, putKey, 0},
+	{"kv put", "kv", putFile, putKey, ownRow},
+	{"kv create", "kv", putFile, putKey, newRows},
 	{"kv get", "kv", getFile, caller.get, 20_000},
-	{"kv reread", "kv", getFile, caller.get, 0},
-	{"lock put", "lock", putFile, putKey, 0},
-	{"lock get", "lock", getFile, caller.get, 0},
-	{"flock", "lock", lockFile, caller.lock, 0},
+	{"kv reread", "kv", getFile, caller.get, ownRow},
+	{"lock put", "lock", putFile, putKey, ownRow},
+	{"lock get", "lock", getFile, caller.get, ownRow},
+	{"flock", "lock", lockFile, caller.lock, ownRow},
 }
 
 // mountTargets is what a load runs on: three mounts of dcd, three null FUSE servers, and a connection to etcd's leader
@@ -133,8 +139,11 @@ func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTar
 	}
 	var next atomic.Int64
 	key := func(caller int) string {
-		if load.rows == 0 {
+		switch load.rows {
+		case ownRow:
 			return path(caller)
+		case newRows:
+			return fmt.Sprint(dir, "/new", next.Add(1))
 		}
 		return path(int(next.Add(1)) % load.rows)
 	}
@@ -148,7 +157,7 @@ func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTar
 					return load.file(filepath.Join(mounts[(n+round)%len(mounts)], load.tree, key(n)))
 				}
 			}
-			if load.rows == 0 { // a warm-up, because the callers have just moved to other mounts
+			if load.rows == ownRow { // a warm-up, because the callers have just moved to other mounts
 				if err := b.round(ctx, 0, callers, &result{}, on(t.ours)); err != nil {
 					return err
 				}
@@ -159,7 +168,9 @@ func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTar
 				return err
 			}
 		}
-		note := fmt.Sprintf("null FUSE %.0f/s %.2fx  %s", null.rate(0), r.rate(0)/null.rate(0), r.note())
+		note := fmt.Sprintf("rounds %.0f-%.0f | %.0f-%.0f  null FUSE %.0f/s %.2fx  %s",
+			slices.Min(r.rates[0]), slices.Max(r.rates[0]), slices.Min(r.rates[1]), slices.Max(r.rates[1]),
+			null.rate(0), r.rate(0)/null.rate(0), r.note())
 		rate(fmt.Sprintf("mount: %s, %d callers", load.name, callers), r.rate(0), r.rate(1), note)
 	}
 	return nil
