@@ -92,11 +92,11 @@ type xargsRun struct {
 	area     scratchArea
 	template *commandTemplate
 	workdir  string // relative to the mount; empty if it is elsewhere
-	items    []string
-	starts   []int // the index of each task's first item, and then the number of items
+	queue    *taskQueue
 
-	state *xargsState
-	held  map[int]*taskResult // tasks that have ended and are not printed yet
+	earlier []earlierRun // those that may yet turn out to have this input
+	state   *xargsState
+	held    map[int]*taskResult // tasks that have ended and are not printed yet
 }
 
 // errAbandoned ends a run that is not to be resumed.
@@ -113,37 +113,41 @@ func runXargs(ctx context.Context, env *Env, opts any, command []string) (err er
 	if r.template, err = newCommandTemplate(command, r.area.mount, r.perTask > 1); err != nil {
 		return usagef("xargs: %v", err)
 	}
-	err = until(ctx, func() (err error) {
-		r.items, err = readItems(env.Stdin, r.null)
-		return err
-	})
-	if ctx.Err() != nil {
-		return exitError(exitInterrupted)
-	} else if err != nil || len(r.items) == 0 {
-		return err
-	}
-	r.starts = r.template.batches(r.items, r.perTask)
 	if dir, ok := belowMount(r.area.mount, "."); ok {
 		r.workdir = dir
+	}
+	reading, stop := context.WithCancel(ctx)
+	defer stop()
+	r.queue = newTaskQueue()
+	go r.readTasks(reading) // a read of the input cannot be interrupted, so nothing waits for this
+	if err = r.queue.gather(ctx); err == nil && r.tasks() > 0 {
+		err = r.openState(ctx)
+	}
+	if r.state == nil && ctx.Err() != nil {
+		return exitError(exitInterrupted)
+	} else if r.state == nil {
+		return err
 	}
 	r.out = newPrinter(env)
 	defer r.out.close()
 	if code := r.template.code; r.perTask > 1 && code != nil && code.hasList() {
 		r.out.sayf("warning: with -n, a {} that stands alone in a quoted text becomes all lines of a task in one word")
 	}
-	if r.state, err = openXargsState(env, r.area, r.identity(), r.resume); err != nil {
-		return err
-	}
 	return r.conclude(ctx, r.runJobs(ctx))
 }
 
-func (r *xargsRun) tasks() int { return len(r.starts) - 1 }
+// tasks counts those that have been read so far.
+func (r *xargsRun) tasks() int { return r.queue.status().count }
+
+// finished tells whether the input has ended, and all of its tasks are printed.
+func (r *xargsRun) finished() bool {
+	input := r.queue.status()
+	return input.ended && r.state.Printed == input.count
+}
 
 func (r *xargsRun) done() int { return r.state.Printed + len(r.held) }
 
-func (r *xargsRun) itemsOf(task int) []string {
-	return r.items[r.starts[task]:r.starts[task+1]]
-}
+func (r *xargsRun) itemsOf(task int) []string { return r.queue.task(task).items }
 
 // take prints all results whose turn has come with that of one task.
 func (r *xargsRun) take(ctx context.Context, task int, t *taskResult) error {
@@ -162,6 +166,7 @@ func (r *xargsRun) take(ctx context.Context, task int, t *taskResult) error {
 		delete(r.held, task)
 		status := xargsStatus(t)
 		r.state.advance(status)
+		r.queue.release(r.state.Printed)
 		// Only the first task shows that the command is wrong. Later, one node or one item may be at fault.
 		if status == xargsAborted || status >= xargsCannotRun && task == 0 {
 			return errAbandoned
@@ -224,9 +229,10 @@ func (r *xargsRun) describe(task int, t *taskResult) string {
 // conclude removes the state or keeps it for --resume, and returns the exit status.
 func (r *xargsRun) conclude(ctx context.Context, err error) error {
 	r.out.progress.clear()
-	switch left := r.tasks() - r.state.Printed; {
-	case left == 0 || errors.Is(err, errAbandoned):
-		if r.state.discard(); left > 0 {
+	r.discardEarlier()
+	switch finished := r.finished(); {
+	case finished || errors.Is(err, errAbandoned):
+		if r.state.discard(); !finished {
 			r.out.sayf("stopped after %d of %d tasks", r.state.Printed, r.tasks())
 		} else if r.state.Failed > 0 {
 			r.out.sayf("%d of %d tasks failed", r.state.Failed, r.tasks())
@@ -238,6 +244,7 @@ func (r *xargsRun) conclude(ctx context.Context, err error) error {
 	case r.state.unused():
 		r.state.discard()
 	default:
+		r.recordInput(r.state.Input.Tasks)
 		r.state.suspend()
 		if errors.Is(r.out.err, syscall.EPIPE) || errors.Is(r.out.err, syscall.ENOSPC) {
 			r.out.err = nil // standard error may still work

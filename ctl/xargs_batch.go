@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"iter"
 	"strings"
 
 	"missingos/srv/dc"
@@ -25,27 +26,37 @@ func (c commandSize) fits() bool {
 	return c.total <= maxCommandBytes && max(c.script, c.list) < maxItemBytes
 }
 
-// batches returns the index of each task's first item, and then the number of items. A task gets fewer than perTask
-// items if more would not fit into its command.
-func (t *commandTemplate) batches(items []string, perTask int) []int {
+// batches gives the items of each task as soon as they are complete. A task gets fewer than perTask items if more would
+// not fit into its command.
+func (t *commandTemplate) batches(items iter.Seq[string], perTask int) iter.Seq[[]string] {
 	var empty commandSize
 	for i, word := range t.words {
 		if empty.total += t.length(word) + argumentOverhead; i == t.script {
 			empty.script, empty.list = t.length(word), t.length(word)
 		}
 	}
-	starts, size := []int{0}, empty
-	for i, item := range items {
-		if n := i - starts[len(starts)-1]; n == perTask {
-			starts, size = append(starts, i), empty
-		} else if n > 0 && !t.grown(size, item, n+1).fits() {
-			starts, size = append(starts, i), empty
+	return func(yield func([]string) bool) {
+		var batch []string
+		size := empty
+		flush := func() bool {
+			full := batch
+			batch, size = nil, empty
+			return yield(full)
 		}
-		if perTask > 1 {
-			size = t.grown(size, item, i-starts[len(starts)-1]+1)
+		for item := range items {
+			if len(batch) > 0 && !t.grown(size, item, len(batch)+1).fits() && !flush() {
+				return
+			}
+			if batch = append(batch, item); len(batch) < perTask {
+				size = t.grown(size, item, len(batch))
+			} else if !flush() {
+				return
+			}
+		}
+		if len(batch) > 0 {
+			flush()
 		}
 	}
-	return append(starts, len(items))
 }
 
 // grown returns the size of a command after it has got its nth item.

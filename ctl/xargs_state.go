@@ -5,47 +5,25 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"syscall"
+	"slices"
+	"strings"
 	"time"
 )
 
 // An xargsState is what --resume needs. The results themselves are in the jobs, which are kept until the run is over.
 type xargsState struct {
-	Jobs    []string // their names; the file NAME.json lists the tasks of each
-	Printed int      // all tasks before this one
-	Failed  int      // of those
-	Status  int      // the exit status so far
+	Jobs    []string       // their names; the file NAME.json lists the tasks of each
+	Next    map[string]int // of each job, the first of the consecutive tasks that it has got after those
+	Input   inputPrefix    // the part from which tasks were submitted
+	Printed int            // all tasks before this one
+	Failed  int            // of those
+	Status  int            // the exit status so far
 
 	env     *Env
 	area    scratchArea
 	dir     *scratch
 	changed bool
 	saved   time.Time
-}
-
-// openXargsState resumes or replaces an interrupted run with this identity, or else begins a run.
-func openXargsState(env *Env, area scratchArea, identity string, resume bool) (*xargsState, error) {
-	earlier, err := area.sweep(identity)
-	if err != nil && resume {
-		return nil, err
-	}
-	for _, path := range earlier {
-		s := &xargsState{env: env, area: area}
-		switch err := s.load(path); {
-		case errors.Is(err, os.ErrNotExist):
-		case resume && errors.Is(err, syscall.EWOULDBLOCK):
-			return nil, errors.New("cannot resume: another dcctl is running this command on this input")
-		case resume:
-			return s, err
-		case err == nil:
-			s.discard()
-		}
-	}
-	if resume {
-		fmt.Fprintln(env.Stderr, "dcctl: no interrupted run has this command, input and directory; starting a new one")
-	}
-	dir, err := area.create(area.newName(identity))
-	return &xargsState{env: env, area: area, dir: dir}, err
 }
 
 func (s *xargsState) load(path string) (err error) {
@@ -86,13 +64,35 @@ func (s *xargsState) advance(status int) {
 }
 
 // addJob comes before the submission, so that no job runs of which --resume does not know.
-func (s *xargsState) addJob(job string, tasks []int) error {
-	text, _ := json.Marshal(tasks)
-	if err := os.WriteFile(s.dir.path+"/"+job+".json", text, 0o600); err != nil {
+func (s *xargsState) addJob(job *xargsJob) error {
+	text, _ := json.Marshal(job.tasks)
+	if err := os.WriteFile(s.dir.path+"/"+job.name+".json", text, 0o600); err != nil {
 		return err
 	}
-	s.Jobs = append(s.Jobs, job)
+	if s.Next == nil {
+		s.Next = map[string]int{}
+	}
+	s.Jobs, s.Next[job.name] = append(s.Jobs, job.name), job.next
 	return s.save()
+}
+
+// retireJobs removes the jobs and their files once all of their results are printed, so that endless input does not
+// fill the cluster.
+func (s *xargsState) retireJobs() error {
+	jobs, next := s.Jobs, s.Next
+	s.Jobs, s.Next = nil, nil
+	if err := s.save(); err != nil {
+		s.Jobs, s.Next = jobs, next
+		return err
+	}
+	s.removeJobs(jobs)
+	entries, _ := os.ReadDir(s.dir.path) // what stays is removed with the directory
+	for _, e := range entries {
+		if job, _, _ := strings.Cut(e.Name(), "."); slices.Contains(jobs, job) {
+			_ = os.Remove(s.dir.path + "/" + e.Name())
+		}
+	}
+	return nil
 }
 
 func (s *xargsState) jobDir(job string) string { return s.area.mount + "/jobs/" + job }
@@ -103,12 +103,16 @@ func (s *xargsState) isGone(job string) bool {
 	return errors.Is(err, os.ErrNotExist)
 }
 
-// tasksOf returns none for a job that is gone.
-func (s *xargsState) tasksOf(job string) (tasks []int, err error) {
-	if !s.isGone(job) {
-		err = readStatus(s.dir.path+"/"+job, &tasks)
+// loadJob gives nil for a job that is gone.
+func (s *xargsState) loadJob(name string) (*xargsJob, error) {
+	if s.isGone(name) {
+		return nil, nil
 	}
-	return tasks, err
+	job := &xargsJob{name: name, next: s.Next[name], resumed: true}
+	if job.next > 0 {
+		job.added = s.Input.Tasks - job.next // at most
+	}
+	return job, readStatus(s.dir.path+"/"+name, &job.tasks)
 }
 
 // unused tells whether no task can have run, as when the first spec was refused.
@@ -122,6 +126,9 @@ func (s *xargsState) suspend() {
 	if err := s.save(); err != nil {
 		fmt.Fprintln(s.env.Stderr, "dcctl: --resume may repeat the last output:", err)
 	}
+	if len(s.Jobs) == 0 {
+		return
+	}
 	if last := s.Jobs[len(s.Jobs)-1]; !s.isGone(last) {
 		if err := killJob(s.jobDir(last)); err != nil {
 			fmt.Fprintln(s.env.Stderr, "dcctl: the tasks go on:", err)
@@ -130,10 +137,14 @@ func (s *xargsState) suspend() {
 }
 
 func (s *xargsState) discard() {
-	for _, job := range s.Jobs {
+	s.removeJobs(s.Jobs)
+	s.env.removeScratch(s.dir)
+}
+
+func (s *xargsState) removeJobs(jobs []string) {
+	for _, job := range jobs {
 		if !s.isGone(job) {
 			s.env.removeJob(s.jobDir(job))
 		}
 	}
-	s.env.removeScratch(s.dir)
 }

@@ -7,6 +7,14 @@ import (
 	"testing"
 )
 
+func itemsIn(input string, null bool) (items []string, err error) {
+	err = readItems(strings.NewReader(input), null, func(item string) bool {
+		items = append(items, item)
+		return true
+	})
+	return items, err
+}
+
 func TestItemsOfXargs(t *testing.T) {
 	for _, c := range []struct {
 		input string
@@ -21,11 +29,10 @@ func TestItemsOfXargs(t *testing.T) {
 		{input: "\xff\xfea\r\n\x00\x00b", null: true, want: []string{"\xff\xfea\r\n", "", "b"}},
 		{input: "a\rb\r", says: "CR alone"},
 		{input: "a\rb\n", want: []string{"a\rb"}},
-		{input: "a\nb\x00c", says: "line 2 of the input contains a NUL"},
+		{input: "a\nb\x00c", want: []string{"a"}, says: "line 2 of the input contains a NUL"},
 		{input: strings.Repeat("a", maxItemBytes), says: "maxItemBytes"},
-		{input: strings.Repeat("\n", maxXargsItems+1), says: "maxXargsItems"},
 	} {
-		got, err := readItems(strings.NewReader(c.input), c.null)
+		got, err := itemsIn(c.input, c.null)
 		if !slices.Equal(got, c.want) || (err == nil) != (c.says == "") ||
 			err != nil && !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%.40q: got %q, %v; want %q, %s", c.input, got, err, c.want, c.says)
@@ -159,15 +166,16 @@ func TestBatchesThatDoNotFitAreDivided(t *testing.T) {
 			t.Fatal(err)
 		}
 		items, words := slices.Repeat([]string{c.item}, c.items), 0
-		starts := template.batches(items, len(items))
-		for task := range len(starts) - 1 {
-			words += len(strings.Fields(runTemplate(t, c.command, items[starts[task]:starts[task+1]]...)))
+		batches := slices.Collect(template.batches(slices.Values(items), len(items)))
+		for _, batch := range batches {
+			words += len(strings.Fields(runTemplate(t, c.command, batch...)))
 		}
-		if words != c.items*c.copies || len(starts) > 6 {
-			t.Errorf("%q: %d words in the batches %v", c.command, words, starts)
+		if words != c.items*c.copies || len(batches) > 5 {
+			t.Errorf("%q: %d words in %d batches", c.command, words, len(batches))
 		}
-		if got := template.batches(items[:5], 2); !slices.Equal(got, []int{0, 2, 4, 5}) {
-			t.Errorf("%q: small batches begin at %v", c.command, got)
+		got := slices.Collect(template.batches(slices.Values(items[:5]), 2))
+		if !slices.EqualFunc(got, [][]string{items[:2], items[:2], items[:1]}, slices.Equal) {
+			t.Errorf("%q: the small batches are %.10q", c.command, got)
 		}
 	}
 }
@@ -185,8 +193,8 @@ func FuzzItemsStayText(f *testing.F) {
 			script.bind(1, 2)
 		}
 		findScript(strings.Fields(input))
-		_, _ = readItems(strings.NewReader(input), false)
-		items, _ := readItems(strings.NewReader(input), true)
+		_, _ = itemsIn(input, false)
+		items, _ := itemsIn(input, true)
 		for _, item := range items[:min(len(items), 2)] {
 			for _, command := range [][]string{
 				{"printf", `<%s>\n`},
