@@ -27,6 +27,8 @@ type bench struct {
 	keys   int
 	match  string // of the lines of topics to measure
 	tmp    string
+	sites  string   // of databases, with commas between
+	scale  int      // of databases
 	stores [2]store // dcd, etcd
 }
 
@@ -56,7 +58,9 @@ func run() (err error) {
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
 	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; "+
-		"of files and mount, these loads, with commas between")
+		"of files, databases and mount, these loads, with commas between")
+	flag.StringVar(&b.sites, "sites", "member,worker,GlusterFS", "of databases, what to compare with the disk")
+	flag.IntVar(&b.scale, "scale", 4, "of databases, pgbench's scale (15 MiB each) and the overwritten file's (4 MiB each)")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -143,6 +147,7 @@ var sections = []section{
 	{"txn-groups", txnsOverGroups},
 	{"jobs", jobs},
 	{"files", files},
+	{"databases", databases},
 	{"s3", objects},
 	{"topics", topics},
 	{"topics-floor", topicsFloor},
