@@ -12,9 +12,12 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -120,16 +123,25 @@ func startS3(ctx context.Context, mount string) (map[string]bucket, error) {
 	return buckets, buckets["n1"].do(ctx, "PUT", "", nil)
 }
 
+// printPair gives the medians and their ratio, and then the lowest and highest round of each.
 func printPair(what string, figures [2][]float64) {
 	ours, other := middle(figures[0], 0.5), middle(figures[1], 0.5)
-	fmt.Printf("%-34s %14.0f %14.0f %7.2fx\n", what, ours, other, ours/other)
+	fmt.Printf("%-34s %14.0f %14.0f %7.2fx  %.0f to %.0f; %.0f to %.0f\n", what, ours, other, ours/other,
+		slices.Min(figures[0]), slices.Max(figures[0]), slices.Min(figures[1]), slices.Max(figures[1]))
 }
 
-// largeObjects writes on one node, and reads cold on another.
+// largeObjects writes on one node, and reads cold on another. A server that only sends from memory shows what the
+// client and TLS allow on these processors.
 func (b *bench) largeObjects(ctx context.Context, here, there bucket, mountHere, mountThere string) error {
 	content := make([]byte, largeObjectBytes)
 	rand.Read(content)
-	var rates [2][2][]float64
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(len(content)))
+		_, _ = w.Write(content) // the client sees a failure
+	}))
+	defer server.Close()
+	memory := bucket{server.Client(), server.URL, here.key}
+	var rates [3][2][]float64
 	for round := range b.rounds {
 		name := fmt.Sprint("/large", round)
 		for i, step := range []func() error{
@@ -150,6 +162,7 @@ func (b *bench) largeObjects(ctx context.Context, here, there bucket, mountHere,
 				}
 				return errors.Join(discard(f, largeObjectBytes), f.Close())
 			},
+			func() error { return memory.do(ctx, "GET", name, nil) },
 		} {
 			began := time.Now()
 			if err := step(); err != nil {
@@ -161,6 +174,7 @@ func (b *bench) largeObjects(ctx context.Context, here, there bucket, mountHere,
 	fmt.Printf(format, "", "S3", "mount", "ratio", "")
 	printPair("write 128 MiB, MiB/s", rates[0])
 	printPair("read it on another node, MiB/s", rates[1])
+	printPair("HTTPS from memory instead of S3", [2][]float64{rates[2][0], rates[1][1]})
 	return nil
 }
 
