@@ -156,9 +156,9 @@ func (b *bench) joinWorker(ctx context.Context, name string) (stop func(), err e
 	return stop, nil
 }
 
-// untilReady repeats check until it succeeds, for a minute at most.
+// untilReady repeats check until it succeeds, for half a minute at most.
 func untilReady(ctx context.Context, check func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for {
 		if err := check(); err == nil || sleep(ctx, 100*time.Millisecond) != nil {

@@ -22,7 +22,6 @@ const postgresScript = `PATH=%s:$PATH; initdb --no-sync --data-checksums --auth=
 // postgresService is completed with the job's name, its constraint, the volume's name and postgresScript.
 const postgresService = `name: %s
 type: service
-user: postgres
 memory: 4G
 stop-signal: INT
 constraints: [%s]
@@ -88,6 +87,12 @@ func (l pgbenchLoad) start(ctx context.Context, b *bench, at site) (db database,
 	return db, err
 }
 
+func asPostgres(script string) *exec.Cmd {
+	cmd := exec.Command("setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "sh", "-c", script)
+	cmd.Stderr = os.Stderr
+	return cmd
+}
+
 // servePostgres runs the script as a plain process.
 func servePostgres(_ context.Context, at site, script string) (port string, stop func() error, err error) {
 	free, err := net.Listen("tcp", "127.0.0.1:0")
@@ -95,8 +100,8 @@ func servePostgres(_ context.Context, at site, script string) (port string, stop
 		return "", nil, err
 	}
 	port = strconv.Itoa(free.Addr().(*net.TCPAddr).Port)
-	cmd := exec.Command("setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "sh", "-c", script)
-	cmd.Dir, cmd.Env, cmd.Stderr = at.dir, append(os.Environ(), "PORT_SQL="+port), os.Stderr
+	cmd := asPostgres(script)
+	cmd.Dir, cmd.Env = at.dir, append(os.Environ(), "PORT_SQL="+port)
 	if err := errors.Join(free.Close(), os.Chmod(at.dir, 0o777)); err != nil {
 		return "", nil, err
 	}
@@ -113,8 +118,9 @@ func (b *bench) submitPostgres(ctx context.Context, at site, script string) (por
 	if at.node == workerName {
 		constraint = "role == worker"
 	}
-	spec := fmt.Appendf(nil, postgresService, name, constraint, name, script)
-	if err := errors.Join(os.Chmod(at.dir, 0o777), os.WriteFile(mount+"/jobs/new", spec, 0)); err != nil {
+	submit := asPostgres("cat > " + mount + "/jobs/new") // a worker runs jobs only as their owner
+	submit.Stdin = strings.NewReader(fmt.Sprintf(postgresService, name, constraint, name, script))
+	if err := errors.Join(os.Chmod(at.dir, 0o777), submit.Run()); err != nil {
 		return "", nil, err
 	}
 	job := mount + "/jobs/" + name
