@@ -224,6 +224,8 @@ func (o *taskOutput) read(ctx context.Context, dst []byte, off int64) (int, erro
 		}
 	case off >= o.sealed(t).GetEnd():
 		return 0, nil
+	case off < int64(len(o.sealed(t).Data)):
+		return copy(dst, o.sealed(t).Data[off:]), nil
 	case off >= o.sealed(t).Start:
 		return o.task.job.room.archive.Read(ctx, o.task.attempt(t), o.stream, dst, off)
 	}

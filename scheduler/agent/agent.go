@@ -81,9 +81,10 @@ type Agent struct {
 	mu       sync.Mutex
 	tasks    map[string]*task // what the orders name, and what still runs
 	held     map[numbered]bool
-	outcomes []*work.Outcome     // to be reported, in order
-	removed  []*work.LocalVolume // to be deleted
-	deleted  []uint64            // the ids of those that have been
+	outcomes []*work.Outcome      // to be reported, in order
+	removed  []*work.LocalVolume  // to be deleted
+	deleted  []uint64             // the ids of those that have been
+	logs     map[uint64]*logBatch // by job: those that still take lines
 }
 
 // Start takes over what an earlier daemon has left running, and keeps the node at work until Close.

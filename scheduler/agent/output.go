@@ -17,6 +17,9 @@ const (
 	logChunk = 256 * dc.KiB    // appended at once; a longer line is broken
 	gapPause = 5 * time.Second // after an append that has failed
 	logPause = 100 * time.Millisecond
+	// maxReportedBytes is the longest output that is stored with the report of its task's end. A file for it would cost
+	// more than a short task does. The leader keeps these bytes in memory while the job is live.
+	maxReportedBytes = 256
 )
 
 // copyOutput appends the task's lines to its job's log until it has ended. The task never waits for it: what is gone by the time is left out, and said so.
@@ -63,7 +66,7 @@ func (t *task) copyLines(ctx context.Context, last bool) (some bool) {
 	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(farewell/2, cancel) })()
-	err := t.agent.cfg.Archive.Log(patient, t.attempt.Job, lines)
+	err := t.agent.appendToLog(patient, t.attempt.Job, lines)
 	if t.gap = err != nil; t.gap {
 		t.agent.cfg.Log.Warn("lines of a task are missing from its job's log", "task", t.attempt.Name(), "err", err)
 	}
@@ -104,6 +107,12 @@ func (t *task) seal(ctx context.Context) *work.Sealed {
 		_, off, end, err := t.process.Output(stream, 0, 0)
 		if end > 0 {
 			spans[stream] = &work.Span{Start: off, End: end}
+		}
+		if err == nil && off == 0 && end > 0 && end <= maxReportedBytes && t.agent.cfg.Format013.Check() == nil {
+			if data, _, _, _ := t.process.Output(stream, 0, int(end)); int64(len(data)) == end {
+				spans[stream].Data = data
+				continue
+			}
 		}
 		for err == nil && off < end {
 			var data []byte

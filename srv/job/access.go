@@ -67,6 +67,21 @@ func (c *Config) mayRead(p dc.Principal, j *work.Job) bool {
 	return rules.Free(p, tree) || rules.Decide(p, dc.VerbRead, pathOf(j.Name), false).Allow
 }
 
+// hideOutput removes the output from tasks that go to a worker, unless srv/stash would let p read the files of their
+// job. On a member, the mount checks each file.
+func (c *Config) hideOutput(p dc.Principal, j *work.Job, tasks []*work.Task) {
+	if !via(p).Worker || p.UID == j.Owner.GetUid() && c.Auth.Rules().Decide(p, dc.VerbRead, pathOf(j.Name), true).Allow {
+		return
+	}
+	for _, t := range tasks {
+		for _, span := range []*work.Span{t.Sealed.GetStdout(), t.Sealed.GetStderr()} {
+			if span != nil {
+				span.Data = nil
+			}
+		}
+	}
+}
+
 // attributesOf is what stat shows of a job's directory, which the policy does not hide.
 func attributesOf(j *work.Job) *work.Job {
 	return &work.Job{

@@ -181,6 +181,7 @@ func (s *Service) Tasks(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsTasks
 		for _, t := range list.Tasks {
 			name(rd, list.Nodes, t.Node)
 		}
+		s.cfg.hideOutput(rpc.Principal(q.Header), j, list.Tasks)
 	})
 }
 

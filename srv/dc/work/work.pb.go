@@ -1856,7 +1856,7 @@ func (x *Task) GetOutOfMemory() bool {
 	return false
 }
 
-// Sealed says which bytes of an attempt's outputs are in /dc/data.
+// Sealed says which bytes of an attempt's outputs are kept: in /dc/data, unless their span has them.
 type Sealed struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Stdout        *Span                  `protobuf:"bytes,1,opt,name=stdout,proto3" json:"stdout,omitempty"`
@@ -1914,6 +1914,7 @@ type Span struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Start         int64                  `protobuf:"varint,1,opt,name=start,proto3" json:"start,omitempty"`
 	End           int64                  `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"` // format 0.13, in a Sealed: all of a short output, which then has no file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1960,6 +1961,13 @@ func (x *Span) GetEnd() int64 {
 		return x.End
 	}
 	return 0
+}
+
+func (x *Span) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
 }
 
 type Tasks struct {
@@ -4649,10 +4657,11 @@ const file_work_proto_rawDesc = "" +
 	"\aCRASHED\x10\b\"\\\n" +
 	"\x06Sealed\x12(\n" +
 	"\x06stdout\x18\x01 \x01(\v2\x10.dc.work.v1.SpanR\x06stdout\x12(\n" +
-	"\x06stderr\x18\x02 \x01(\v2\x10.dc.work.v1.SpanR\x06stderr\".\n" +
+	"\x06stderr\x18\x02 \x01(\v2\x10.dc.work.v1.SpanR\x06stderr\"B\n" +
 	"\x04Span\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x03R\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\x03R\x03end\"A\n" +
+	"\x03end\x18\x02 \x01(\x03R\x03end\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"A\n" +
 	"\x05Tasks\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12&\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x10.dc.work.v1.TaskR\x05tasks\"\x81\x03\n" +
