@@ -92,13 +92,16 @@ func (c *blockCache) background(do func(context.Context)) {
 	})
 }
 
-// parts cuts what extents have of [from, to) so that each part lies in one chunk.
+// parts cuts what extents in blocks have of [from, to) so that each part lies in one chunk.
 func parts(extents []file.Extent, from, to int64) iter.Seq[part] {
 	return func(yield func(part) bool) {
 		first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > from })
 		for _, e := range extents[first:] {
 			if e.Off >= to {
 				return
+			}
+			if len(e.Inline) > 0 {
+				continue
 			}
 			for off, end := max(from, e.Off), min(to, e.End()); off < end; {
 				p := file.Extent{Off: off, Block: e.Block, BlockOff: e.BlockOff + off - e.Off, Nodes: e.Nodes}

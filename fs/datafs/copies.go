@@ -168,7 +168,7 @@ func (n *copyWait) awaitPages(ctx context.Context, service Replicator, moved boo
 		}
 		var single []file.BlockID
 		for _, e := range c.Extents {
-			if len(e.Nodes) < 2 {
+			if len(e.Nodes) < 2 && len(e.Inline) == 0 {
 				single = append(single, e.Block)
 			}
 		}

@@ -87,6 +87,8 @@ type FS struct {
 type shared struct {
 	watches watchCount
 
+	inlinePause inlinePause
+
 	cfg        Config
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims

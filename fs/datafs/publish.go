@@ -114,12 +114,20 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	durable = durable || time.Since(timeOf(mtime)) > freshFor/2 // after an outage; others judge by the write's time
 	blocks := pack(runs, commit)
-	if err := n.upload(ctx, blocks, commit, durable || n.syncing && len(blocks) == 1); err != nil { // many are synced together, afterwards
-		return err
+	inline := durable && n.carry(blocks, commit)
+	durable = durable || time.Since(timeOf(mtime)) > freshFor/2 // after an outage; others judge by the write's time
+	if !inline {
+		durable = durable || n.syncing && len(blocks) == 1 // many are synced together, afterwards
+		if err := n.upload(ctx, blocks, commit, durable); err != nil {
+			return err
+		}
 	}
 	attr, err := n.commit(ctx, commit, blocks, last)
+	if inline && errors.Is(err, dc.Unsupported) {
+		n.fs.inlinePause.begin()
+		return nil // the runs are still there for the next turn of publish
+	}
 	if err != nil {
 		return err
 	}
@@ -221,10 +229,15 @@ func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit
 		n.fs.cfg.Service.DiscardBlocks(ctx, commit.Blocks)
 		return err
 	}
+	nameBlocks(commit)
+	return nil
+}
+
+// nameBlocks replaces the numbers that pack has put into the pieces by the ids of the commit's blocks.
+func nameBlocks(commit *file.Commit) {
 	for i := range commit.Pieces {
 		commit.Pieces[i].Block = commit.Blocks[commit.Pieces[i].Block.Seq-1].Block
 	}
-	return nil
 }
 
 // committed takes in that the first runs of flushing are published.

@@ -136,6 +136,7 @@ func (b *blockCache) readContent(
 		from := max(off, c.InlineOff)
 		copy(dst[from-off:], c.Inline[from-c.InlineOff:])
 	}
+	overlayInline(c.Extents, off, dst)
 	w := r.follow(off, end)
 	err := b.read(ctx, ino, c.Extents, off, dst, func() {
 		if w.from < w.to {

@@ -55,6 +55,10 @@ func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 			lines = fmt.Appendf(lines, "%d\t%d\tinline\t-\n", c.InlineOff, len(c.Inline))
 		}
 		for _, e := range c.Extents {
+			if len(e.Inline) > 0 {
+				lines = fmt.Appendf(lines, "%d\t%d\tinline\t-\n", e.Off, e.Len)
+				continue
+			}
 			lines = fmt.Appendf(lines, "%d\t%d\t%s\t%s\n", e.Off, e.Len, e.Block, nodeList(e.Nodes))
 		}
 		if from = c.To; from >= c.Attr.Size {

@@ -177,14 +177,9 @@ func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.
 
 // writeBlock is WriteBlock, with sync as of a newBlock.
 func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync bool) (l file.Location, err error) {
-	var id file.BlockID // one for all attempts: a store that has the block already says yes
-	switch {
-	case d.cfg.Worker:
-		id = file.WorkerBlockID(d.c.Node(), d.c.cfg.Now(), d.written.Add(1))
-	case d.cfg.Store != nil:
-		id = d.cfg.Store.NewID()
-	default:
-		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
+	id, err := d.newBlockID() // one for all attempts: a store that has the block already says yes
+	if err != nil {
+		return l, err
 	}
 	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync, file.LayoutOf(ctx)}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
@@ -199,6 +194,23 @@ func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync b
 	})
 	l.WrittenMs = began
 	return l, err
+}
+
+func (d *Data) newBlockID() (id file.BlockID, _ error) {
+	switch {
+	case d.cfg.Worker:
+		return file.WorkerBlockID(d.c.Node(), d.c.cfg.Now(), d.written.Add(1)), nil
+	case d.cfg.Store != nil:
+		return d.cfg.Store.NewID(), nil
+	}
+	return id, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
+}
+
+// InlineBlock names data, which nobody may change afterwards, as a block that its commit carries: see
+// [file.Location.Inline]. It takes up to file.MaxInlineCommitBytes.
+func (d *Data) InlineBlock(data []byte) (file.Location, error) {
+	id, err := d.newBlockID()
+	return file.Location{Block: id, Bytes: len(data), Durable: true, Inline: data}, err
 }
 
 // persist repeats an attempt while it finds too few nodes, or no leader, and ctx lasts. One refusal proves little: a connection to a node that has just come back refuses

@@ -168,7 +168,7 @@ func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
 		if err != nil {
 			return c, err
 		}
-		x := file.Extent{Off: e.Off, Len: e.Len, Block: id, BlockOff: e.BlockOff}
+		x := file.Extent{Off: e.Off, Len: e.Len, Block: id, BlockOff: e.BlockOff, Inline: e.Inline}
 		x.Nodes = dc.ConvertIDs[dc.NodeID](e.Nodes)
 		c.Extents = append(c.Extents, x)
 	}
@@ -197,10 +197,13 @@ func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 		KeepSize: c.KeepSize,
 	}
 	for _, l := range c.Blocks {
-		q.Blocks = append(q.Blocks, locationMessage(l))
+		if len(l.Inline) == 0 {
+			q.Blocks = append(q.Blocks, locationMessage(l))
+		}
 	}
+	blocks := c.BlocksByID()
 	for _, p := range c.Pieces {
-		m := &dcpb.DataPiece{Off: p.Off, Len: p.Len, BlockOff: p.BlockOff}
+		m := &dcpb.DataPiece{Off: p.Off, Len: p.Len, BlockOff: p.BlockOff, Inline: blocks[p.Block].InlineOf(p)}
 		if !p.Block.IsZero() {
 			m.Block = p.Block.Bytes()
 		}

@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"missingos/srv/dc"
@@ -115,7 +116,7 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 		p.at = stretch.Extents[n-1].End()
 		if stretch.Joints >= worthJoints || stretch.Dead >= max(stretch.Bytes/2, worthDead) {
 			p.extents += n - stretch.Joints
-			return s.compact(ctx, r, p.ino, stretch)
+			return s.compact(ctx, r, &command.DataCompact{Ino: uint64(p.ino)}, stretch)
 		}
 		p.extents += n
 	}
@@ -123,7 +124,8 @@ func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) e
 }
 
 // compact copies a stretch into a new block, which is on disk before the old ones can go. If the outcome is unknown that is left to the collection of orphans.
-func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, stretch data.Stretch) error {
+func (s *Service) compact(ctx context.Context, r replica.Replica, c *command.DataCompact, stretch data.Stretch) error {
+	ino := file.Ino(c.Ino)
 	ctx, cancel := context.WithTimeout(ctx, compactTimeout)
 	defer cancel()
 	bytes, err := gather(ctx, s.cfg.Compact.Blocks, ino, stretch)
@@ -145,7 +147,7 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	if err := l.Timely(id.Issued); err != nil {
 		return err
 	}
-	c := &command.DataCompact{Ino: uint64(ino), Block: &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}}
+	c.Block = &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}
 	c.Block.Nodes = dc.ConvertIDs[uint64](l.Nodes)
 	for _, e := range stretch.Extents {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
@@ -162,18 +164,25 @@ func gather(ctx context.Context, blocks Copier, ino file.Ino, stretch data.Stret
 		extents  []file.Extent
 	}
 	sources, at := map[file.BlockID]*source{}, int64(0)
+	out := make([]byte, stretch.Bytes)
 	for _, e := range stretch.Extents {
+		e.Off, at = at, at+e.Len // from here on its place in the copy
+		if len(e.Inline) > 0 {
+			copy(out[e.Off:], e.Inline)
+			continue
+		}
 		src := sources[e.Block]
 		if src == nil {
 			src = &source{from: e.BlockOff}
 			sources[e.Block] = src
 		}
-		e.Off, at = at, at+e.Len // from here on its place in the copy
 		src.from, src.to, src.extents = min(src.from, e.BlockOff), max(src.to, e.BlockOff+e.Len), append(src.extents, e)
 	}
-	out, room := make([]byte, stretch.Bytes), make([]byte, dc.MaxBlockBytes)
+	var room []byte
 	for id, src := range sources {
-		part := room[:min(src.to-src.from, dc.MaxBlockBytes)]
+		size := int(min(src.to-src.from, dc.MaxBlockBytes))
+		room = slices.Grow(room[:0], size)
+		part := room[:size]
 		n, err := blocks.ReadBlock(ctx, ino, id, src.extents[0].Nodes, src.from, part)
 		if err != nil {
 			return nil, err

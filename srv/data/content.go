@@ -39,7 +39,7 @@ func (s *Service) Open(ctx context.Context, q *dcpb.DataOpenRequest) (out *dcpb.
 	return out, err
 }
 
-// What comes ahead with an open: of so many names, the files that have at most so many extents.
+// What comes ahead with an open: of so many names, the files that have at most so many extents, none of them inline.
 const (
 	aheadNames   = 64
 	aheadExtents = 4
@@ -53,8 +53,10 @@ func following(rd storage.Reader, in *command.DataInode, l *look) (all []*dcpb.D
 	entries, _ := data.List(rd, file.Ino(in.Parent), in.Name, aheadNames) // it is a hint
 	for _, e := range entries {
 		if l.shown(e.Inode).Mode&file.TypeMask == file.Regular && e.Inode.Extents <= aheadExtents {
-			l.offered = append(l.offered, file.Ino(e.Inode.Ino))
-			all = append(all, content(rd, e.Inode, 0, 0))
+			c := content(rd, e.Inode, 0, 0)
+			if !slices.ContainsFunc(c.Extents, func(x *dcpb.DataExtent) bool { return len(x.Inline) > 0 }) {
+				l.offered, all = append(l.offered, file.Ino(e.Inode.Ino)), append(all, c)
+			}
 		}
 	}
 	return all
@@ -80,7 +82,7 @@ func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32)
 	extents, to := data.Extents(rd, in, from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
 	out.To = to
 	for _, e := range extents {
-		w := &dcpb.DataExtent{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff}
+		w := &dcpb.DataExtent{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff, Inline: e.Inline}
 		w.Nodes = dc.ConvertIDs[uint64](e.Nodes)
 		out.Extents = append(out.Extents, w)
 	}
@@ -152,17 +154,25 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	for _, b := range q.Blocks {
 		c.Blocks = append(c.Blocks, &command.DataLocation{Block: b.Block, Size: b.Size, Nodes: b.Nodes})
 	}
+	inlineBytes := 0
 	for _, p := range q.Pieces {
-		c.Pieces = append(c.Pieces, &command.DataPiece{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff})
+		piece := &command.DataPiece{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff, Inline: p.Inline}
+		c.Pieces, inlineBytes = append(c.Pieces, piece), inlineBytes+len(p.Inline)
+	}
+	if err := s.checkInline(q, inlineBytes); err != nil {
+		return nil, err
 	}
 	if q.SetMtime != nil && s.cfg.Compact.allowed() == nil {
 		c.Times = &command.DataTimes{Atime: q.SetAtime, Mtime: *q.SetMtime}
 	}
 	c.IfUnchanged = s.condition(q.IfVersion, q.IfCtime)
 	g := dc.GroupID(q.Header.GetGroup())
+	if inlineBytes > 0 && !s.admitInline(g, inlineBytes) {
+		return s.refuseInline(ctx, q)
+	}
 	s.slowDown(ctx, g, file.Ino(q.Ino), q.Blocks)
 	out, err := s.change(ctx, "write", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
-	if err == nil {
+	if err == nil && (inlineBytes == 0 || len(q.Blocks) > 0) { // moveInline counts the inline extents that last
 		s.wear(g, out.Attr, len(q.Pieces), q.Blocks...)
 	}
 	return out, err

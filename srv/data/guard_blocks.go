@@ -64,6 +64,12 @@ func (s *Service) checkPieces(c *guard.Call, q *dcpb.DataCommitRequest) error {
 	}
 	for i, p := range q.Pieces {
 		size, ok := sizes[string(p.Block)]
+		if len(p.Inline) > 0 {
+			if err := s.checkOwnBlock(c, p.Block); err != nil {
+				return err
+			}
+			continue
+		}
 		if len(p.Block) > 0 && (!ok || p.BlockOff < 0 || p.Len < 0 || p.BlockOff > size-p.Len) {
 			return dc.Errorf(dc.Denied, "write", "", "piece %d does not lie in a block of the commit", i)
 		}

@@ -163,6 +163,10 @@ func (x tree) content(files file.SnapshotReader, a file.Attr) ([]byte, error) {
 			copy(all[page.InlineOff:], page.Inline)
 		}
 		for _, e := range slices.Backward(page.Extents) { // so that a block is usually read once
+			if len(e.Inline) > 0 {
+				copy(all[e.Off:], e.Inline)
+				continue
+			}
 			if end := e.BlockOff + e.Len; int64(len(blocks[e.Block])) < end {
 				blocks[e.Block] = make([]byte, end)
 				if _, err := x.d.ReadBlock(ctx, a.Ino, e.Block, e.Nodes, 0, blocks[e.Block]); err != nil {

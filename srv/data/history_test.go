@@ -81,7 +81,9 @@ func (h *history) write() {
 		off, p := h.random.IntN(3000), noise(h.random.Uint64(), 600+h.random.IntN(300))
 		size := []int{3, 300, 1000, 1000}[h.random.IntN(4)] // the smallest pieces get the file compacted
 		h.note("write", n.path, fmt.Sprint(off, len(p), size))
-		h.writePieces(n.path, off, p, size)
+		if size < len(p) || h.writeInline(n.path, off, p) != nil {
+			h.writePieces(n.path, off, p, size)
+		}
 		n.resize(max(len(n.content), off+len(p)))
 		copy(n.content[off:], p)
 	})

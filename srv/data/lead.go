@@ -46,6 +46,8 @@ type term struct {
 	worn    wornFiles
 	holders holders
 
+	inlineBytes atomic.Int64 // at least what the group's inline extents hold; see admitInline
+
 	catalog    *catalog
 	hold       lastHold
 	unreviewed unreviewed
@@ -83,6 +85,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
 	t.relayout, t.changes = make(chan struct{}, 1), newChangeLog()
 	t.worn.init()
+	t.inlineBytes.Store(maxInlineExtentBytes) // until it is known what earlier leaders left
 	t.catalog, t.unreviewed.kick = s.newCatalog(r), make(chan struct{}, 1)
 	t.rescheduled, t.cataloged = make(chan struct{}, 1), make(chan struct{}, 1)
 	t.spare(s.cfg.Grace)
@@ -109,6 +112,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
 	if s.cfg.Compact.Blocks != nil {
 		beside.Go(func() { s.tendExtents(ctx, r, t) })
+		beside.Go(func() { s.tendInline(ctx, r, t) })
 	}
 	if s.snapshots() != nil {
 		beside.Go(func() { s.tendTemporary(ctx, r, t) })

@@ -1164,6 +1164,7 @@ type DataExtent struct {
 	Block         []byte                 `protobuf:"bytes,3,opt,name=block,proto3" json:"block,omitempty"`
 	BlockOff      int64                  `protobuf:"varint,4,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
 	Nodes         []uint64               `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	Inline        []byte                 `protobuf:"bytes,6,opt,name=inline,proto3" json:"inline,omitempty"` // format 0.13: its bytes; the block then only names them, and is stored nowhere
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1230,13 @@ func (x *DataExtent) GetBlockOff() int64 {
 func (x *DataExtent) GetNodes() []uint64 {
 	if x != nil {
 		return x.Nodes
+	}
+	return nil
+}
+
+func (x *DataExtent) GetInline() []byte {
+	if x != nil {
+		return x.Inline
 	}
 	return nil
 }
@@ -4321,6 +4329,7 @@ type DataPiece struct {
 	Len           int64                  `protobuf:"varint,2,opt,name=len,proto3" json:"len,omitempty"`
 	Block         []byte                 `protobuf:"bytes,3,opt,name=block,proto3" json:"block,omitempty"`
 	BlockOff      int64                  `protobuf:"varint,4,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	Inline        []byte                 `protobuf:"bytes,5,opt,name=inline,proto3" json:"inline,omitempty"` // format 0.13: as in DataExtent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4381,6 +4390,13 @@ func (x *DataPiece) GetBlockOff() int64 {
 		return x.BlockOff
 	}
 	return 0
+}
+
+func (x *DataPiece) GetInline() []byte {
+	if x != nil {
+		return x.Inline
+	}
+	return nil
 }
 
 type DataCommitRequest struct {
@@ -8183,14 +8199,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
 	"\x06opened\x18\x05 \x01(\x04R\x06opened\x12\x14\n" +
 	"\x05again\x18\x06 \x01(\bR\x05again\x12\x14\n" +
-	"\x05ahead\x18\a \x01(\bR\x05ahead\"y\n" +
+	"\x05ahead\x18\a \x01(\bR\x05ahead\"\x91\x01\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x14\n" +
-	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\"w\n" +
+	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x16\n" +
+	"\x06inline\x18\x06 \x01(\fR\x06inline\"w\n" +
 	"\x12DataContentRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
@@ -8434,12 +8451,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\fDataLocation\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"b\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"z\n" +
 	"\tDataPiece\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\x89\x04\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x16\n" +
+	"\x06inline\x18\x05 \x01(\fR\x06inline\"\x89\x04\n" +
 	"\x11DataCommitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12+\n" +

@@ -2692,6 +2692,7 @@ type DataPiece struct {
 	Len           int64                  `protobuf:"varint,2,opt,name=len,proto3" json:"len,omitempty"`
 	Block         []byte                 `protobuf:"bytes,3,opt,name=block,proto3" json:"block,omitempty"` // empty: a hole
 	BlockOff      int64                  `protobuf:"varint,4,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
+	Inline        []byte                 `protobuf:"bytes,5,opt,name=inline,proto3" json:"inline,omitempty"` // format 0.13, in a commit: its bytes; the block then only names them, and is stored nowhere
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2752,6 +2753,13 @@ func (x *DataPiece) GetBlockOff() int64 {
 		return x.BlockOff
 	}
 	return 0
+}
+
+func (x *DataPiece) GetInline() []byte {
+	if x != nil {
+		return x.Inline
+	}
+	return nil
 }
 
 type DataCommit struct {
@@ -2997,7 +3005,8 @@ type DataCompact struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
 	Block         *DataLocation          `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
-	Pieces        []*DataPiece           `protobuf:"bytes,3,rep,name=pieces,proto3" json:"pieces,omitempty"` // in order; where their bytes were copied from
+	Pieces        []*DataPiece           `protobuf:"bytes,3,rep,name=pieces,proto3" json:"pieces,omitempty"`                            // in order; where their bytes were copied from
+	InlineOnly    bool                   `protobuf:"varint,4,opt,name=inline_only,json=inlineOnly,proto3" json:"inline_only,omitempty"` // format 0.13: only the extents move that begin where a piece does; others may lie between
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3051,6 +3060,13 @@ func (x *DataCompact) GetPieces() []*DataPiece {
 		return x.Pieces
 	}
 	return nil
+}
+
+func (x *DataCompact) GetInlineOnly() bool {
+	if x != nil {
+		return x.InlineOnly
+	}
+	return false
 }
 
 type DataAppend struct {
@@ -5984,6 +6000,7 @@ type DataExtent struct {
 	Block         []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
 	BlockOff      int64                  `protobuf:"varint,3,opt,name=block_off,json=blockOff,proto3" json:"block_off,omitempty"`
 	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"` // a file.Layout
+	Inline        []byte                 `protobuf:"bytes,41,opt,name=inline,proto3" json:"inline,omitempty"`  // format 0.13: its bytes; the block then only names them, and has no row
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6044,6 +6061,13 @@ func (x *DataExtent) GetLayout() uint32 {
 		return x.Layout
 	}
 	return 0
+}
+
+func (x *DataExtent) GetInline() []byte {
+	if x != nil {
+		return x.Inline
+	}
+	return nil
 }
 
 type DataBlock struct {
@@ -6477,12 +6501,13 @@ const file_data_proto_rawDesc = "" +
 	"\fDataLocation\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
-	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"b\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes\"z\n" +
 	"\tDataPiece\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xab\x03\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x16\n" +
+	"\x06inline\x18\x05 \x01(\fR\x06inline\"\xab\x03\n" +
 	"\n" +
 	"DataCommit\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x123\n" +
@@ -6506,11 +6531,13 @@ const file_data_proto_rawDesc = "" +
 	"\tDataTimes\x12\x19\n" +
 	"\x05atime\x18\x01 \x01(\x10H\x00R\x05atime\x88\x01\x01\x12\x14\n" +
 	"\x05mtime\x18\x02 \x01(\x10R\x05mtimeB\b\n" +
-	"\x06_atime\"\x84\x01\n" +
+	"\x06_atime\"\xa5\x01\n" +
 	"\vDataCompact\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x121\n" +
 	"\x05block\x18\x02 \x01(\v2\x1b.dc.command.v1.DataLocationR\x05block\x120\n" +
-	"\x06pieces\x18\x03 \x03(\v2\x18.dc.command.v1.DataPieceR\x06pieces\"\x98\x01\n" +
+	"\x06pieces\x18\x03 \x03(\v2\x18.dc.command.v1.DataPieceR\x06pieces\x12\x1f\n" +
+	"\vinline_only\x18\x04 \x01(\bR\n" +
+	"inlineOnly\"\x98\x01\n" +
 	"\n" +
 	"DataAppend\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
@@ -6797,13 +6824,14 @@ const file_data_proto_rawDesc = "" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
 	"\arefused\x18\x05 \x01(\bR\arefused\x12\"\n" +
-	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"i\n" +
+	"\rheld_until_ms\x187 \x01(\x03R\vheldUntilMs\"\x81\x01\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x03 \x01(\x03R\bblockOff\x12\x16\n" +
-	"\x06layout\x18( \x01(\rR\x06layout\"\x82\x01\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\x12\x16\n" +
+	"\x06inline\x18) \x01(\fR\x06inline\"\x82\x01\n" +
 	"\tDataBlock\x12\x12\n" +
 	"\x04refs\x18\x01 \x01(\rR\x04refs\x127\n" +
 	"\alayouts\x18( \x03(\v2\x1d.dc.command.v1.DataLayoutRefsR\alayouts\x12\x12\n" +

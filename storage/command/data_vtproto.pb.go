@@ -2742,6 +2742,13 @@ func (m *DataPiece) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Inline) > 0 {
+		i -= len(m.Inline)
+		copy(dAtA[i:], m.Inline)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Inline)))
+		i--
+		dAtA[i] = 0x2a
+	}
 	if m.BlockOff != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BlockOff))
 		i--
@@ -3014,6 +3021,16 @@ func (m *DataCompact) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.InlineOnly {
+		i--
+		if m.InlineOnly {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x20
 	}
 	if len(m.Pieces) > 0 {
 		for iNdEx := len(m.Pieces) - 1; iNdEx >= 0; iNdEx-- {
@@ -5854,6 +5871,15 @@ func (m *DataExtent) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Inline) > 0 {
+		i -= len(m.Inline)
+		copy(dAtA[i:], m.Inline)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Inline)))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xca
+	}
 	if m.Layout != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Layout))
 		i--
@@ -7291,6 +7317,10 @@ func (m *DataPiece) SizeVT() (n int) {
 	if m.BlockOff != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.BlockOff))
 	}
+	l = len(m.Inline)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -7400,6 +7430,9 @@ func (m *DataCompact) SizeVT() (n int) {
 			l = e.SizeVT()
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
+	}
+	if m.InlineOnly {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -8502,6 +8535,10 @@ func (m *DataExtent) SizeVT() (n int) {
 	}
 	if m.Layout != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Layout))
+	}
+	l = len(m.Inline)
+	if l > 0 {
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14169,6 +14206,40 @@ func (m *DataPiece) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 5:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Inline", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Inline = append(m.Inline[:0], dAtA[iNdEx:postIndex]...)
+			if m.Inline == nil {
+				m.Inline = []byte{}
+			}
+			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -14821,6 +14892,26 @@ func (m *DataCompact) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field InlineOnly", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.InlineOnly = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -22009,6 +22100,40 @@ func (m *DataExtent) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 41:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Inline", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Inline = append(m.Inline[:0], dAtA[iNdEx:postIndex]...)
+			if m.Inline == nil {
+				m.Inline = []byte{}
+			}
+			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

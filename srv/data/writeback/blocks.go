@@ -89,11 +89,14 @@ func (c *Cache) ReadBlock(
 func (c *Cache) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error {
 	held, err := c.read(ctx, ino, func(rows *data.Copy) error {
 		in := rows.Bare(ino)
-		extents, _ := data.Extents(rows, in, 0, int(in.Extents))
 		blocks = nil
-		for _, e := range extents {
-			if _, logged := c.session.blocks[e.Block]; !logged {
-				blocks = append(blocks, file.Location{Block: e.Block, Nodes: e.Nodes})
+		for from := int64(0); from < file.MaxFileBytes; {
+			var extents []file.Extent
+			extents, from = data.Extents(rows, in, from, int(in.Extents))
+			for _, e := range extents {
+				if _, logged := c.session.blocks[e.Block]; !logged {
+					blocks = append(blocks, file.Location{Block: e.Block, Nodes: e.Nodes})
+				}
 			}
 		}
 		return nil

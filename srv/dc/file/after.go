@@ -3,8 +3,6 @@ package file
 import (
 	"slices"
 	"sort"
-
-	"missingos/srv/dc"
 )
 
 // InlineEnd is the offset after the inline run.
@@ -21,14 +19,12 @@ func (c *Content) After(commit *Commit, attr Attr) *Content {
 		mergeInline(next, commit.InlineOff, commit.Inline)
 		return next
 	}
-	nodes := map[BlockID][]dc.NodeID{}
-	for _, l := range commit.Blocks {
-		nodes[l.Block] = l.Nodes
-	}
+	blocks := commit.BlocksByID()
 	for _, p := range commit.Pieces {
 		coverInline(next, p.Off, p.Off+p.Len)
 		if p.Off < c.To && p.Off+p.Len > c.From {
-			next.Extents = replace(next.Extents, Extent{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff, Nodes: nodes[p.Block]})
+			l := blocks[p.Block]
+			next.Extents = replace(next.Extents, Extent{p.Off, p.Len, p.Block, p.BlockOff, l.Nodes, l.InlineOf(p)})
 		}
 	}
 	if len(next.Extents) > 2*MaxExtentsPage {
@@ -37,23 +33,36 @@ func (c *Content) After(commit *Commit, attr Attr) *Content {
 	return next
 }
 
+// BlocksByID returns the blocks that the commit's pieces lie in.
+func (c *Commit) BlocksByID() map[BlockID]Location {
+	blocks := make(map[BlockID]Location, len(c.Blocks))
+	for _, l := range c.Blocks {
+		blocks[l.Block] = l
+	}
+	return blocks
+}
+
+// InlineExtentBytes returns how many bytes its inline extents have.
+func (c *Content) InlineExtentBytes() (n int) {
+	for i := range c.Extents {
+		n += len(c.Extents[i].Inline)
+	}
+	return n
+}
+
 // replace puts e over extents, in place. Without a block it is a hole.
 func replace(extents []Extent, e Extent) []Extent {
 	i := sort.Search(len(extents), func(i int) bool { return extents[i].End() > e.Off })
 	j := sort.Search(len(extents), func(j int) bool { return extents[j].Off >= e.End() })
 	with := make([]Extent, 0, 3)
 	if i < j && extents[i].Off < e.Off {
-		head := extents[i]
-		head.Len = e.Off - head.Off
-		with = append(with, head)
+		with = append(with, extents[i].Part(extents[i].Off, e.Off))
 	}
 	if !e.Block.IsZero() {
 		with = append(with, e)
 	}
 	if i < j && extents[j-1].End() > e.End() {
-		rest := extents[j-1]
-		rest.Off, rest.Len, rest.BlockOff = e.End(), rest.End()-e.End(), rest.BlockOff+e.End()-rest.Off
-		with = append(with, rest)
+		with = append(with, extents[j-1].Part(e.End(), extents[j-1].End()))
 	}
 	return slices.Replace(extents, i, j, with...)
 }

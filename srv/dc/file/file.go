@@ -184,6 +184,9 @@ type Location struct {
 	Durable   bool // its writer has seen to it that it is on disk
 	// Unstored is the content of a block that is on no node yet. Whoever commits it stores it first, on disk.
 	Unstored []byte
+	// Inline is the content of a block that goes to no node: its commit carries the bytes, and makes inline extents.
+	// The commit fails with dc.Unsupported if the leader takes none at the moment. It needs the format of 0.13.
+	Inline []byte
 }
 
 // Timely says dc.Again if a command that is issued at a time must not name the block for the first time: it may be collected before that is applied.
@@ -200,10 +203,32 @@ type Extent struct {
 	Block    BlockID
 	BlockOff int64
 	Nodes    []dc.NodeID
+	// Inline, if not empty, is its bytes. Block then only names them, and no node has it.
+	Inline []byte
 }
+
+// MaxInlineCommitBytes bounds the inline extents that one commit makes.
+const MaxInlineCommitBytes = 64 * dc.KiB
 
 // End is the offset after the extent's last byte.
 func (e Extent) End() int64 { return e.Off + e.Len }
+
+// Part returns what the extent has of the file's bytes [from, to), which lie within it.
+func (e Extent) Part(from, to int64) Extent {
+	if len(e.Inline) > 0 {
+		e.Inline = e.Inline[from-e.Off : to-e.Off]
+	}
+	e.Off, e.Len, e.BlockOff = from, to-from, e.BlockOff+from-e.Off
+	return e
+}
+
+// InlineOf returns the bytes of a piece of the block, or nil unless that is inline.
+func (l Location) InlineOf(p Piece) []byte {
+	if len(l.Inline) == 0 {
+		return nil
+	}
+	return l.Inline[p.BlockOff : p.BlockOff+p.Len]
+}
 
 // Content is what a reader needs to find a file's bytes at one version: an extent's byte where there is one, else the inline run's, else zero.
 // Extents are known for offsets in [From, To) only.

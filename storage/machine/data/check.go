@@ -220,6 +220,10 @@ func (c *checker) content(in *command.DataInode) {
 		held += e.len
 		row, ok := loadBlock(c.rd, e.block)
 		switch {
+		case e.isInline():
+			if _, listed := c.rd.Get(inlineKey(ino, e.off)); !listed || int64(len(e.inline)) != e.len {
+				c.find("extents", ino.String(), "the inline extent at %d is not listed, or has another length", e.off)
+			}
 		case !ok:
 			c.find("extents", ino.String(), "the extent at %d lies in block %x, of which nothing is known", e.off, e.block)
 		case e.blockOff < 0 || e.blockOff+e.len > int64(row.Size):
@@ -290,7 +294,7 @@ func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding
 	for _, v := range rd.Scan(prefix(key(kindExtent, 0))) {
 		var e command.DataExtent
 		decode("extent", v, &e)
-		if id, err := file.ParseBlockID(e.Block); err == nil && int(id.Seq%uint64(parts)) == part {
+		if id, err := file.ParseBlockID(e.Block); err == nil && len(e.Inline) == 0 && int(id.Seq%uint64(parts)) == part {
 			counted[id]++
 		}
 	}

@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"math"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -10,7 +11,7 @@ import (
 )
 
 // clone lets a part of one file lie in the blocks of a part of another. A block stays until the last extent in it is gone, whosever it is. What lies in
-// from's inline run is not cloned: it ends before that.
+// from's inline run or inline extents is not cloned: it ends before that.
 func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 	const op = "clone"
 	to, err := o.writable(op, file.Ino(c.To))
@@ -45,6 +46,9 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 		extents = extents[:rowsPerStep]
 	} else if len(extents) == rowsPerStep {
 		n = min(n, extents[rowsPerStep-1].end()-c.FromOff)
+	}
+	if i := slices.IndexFunc(extents, extent.isInline); i >= 0 {
+		n = min(n, extents[i].off-c.FromOff)
 	}
 	n = min(n, inlineFrom(from, extents, c.FromOff)-c.FromOff)
 	if n <= 0 {

@@ -45,7 +45,7 @@ func NextStretch(rd storage.Reader, ino file.Ino, from int64) (s Stretch) {
 		if n := len(s.Extents); n > 0 && s.Extents[n-1].End() == e.off {
 			s.Joints++
 		}
-		s.Extents = append(s.Extents, file.Extent{Off: e.off, Len: e.len, Block: id, BlockOff: e.blockOff, Nodes: u.nodes})
+		s.Extents = append(s.Extents, e.on(u.nodes))
 	}
 	for _, u := range uses {
 		s.Dead += max(0, int64(u.row.GetSize())*u.extents/max(int64(u.row.GetRefs()), 1)-u.bytes)
@@ -65,10 +65,9 @@ func (o *operation) compact(c *command.DataCompact) (*command.DataResult, error)
 	if !ok {
 		return &command.DataResult{}, nil
 	}
-	last := c.Pieces[len(c.Pieces)-1]
 	var moved []extent
 	pieces, at := c.Pieces, int64(0) // at is where pieces[0] lies in the new block
-	for _, e := range o.overlapping(inoOf(in), c.Pieces[0].Off, last.Off+last.Len, 2*rowsPerStep, false) {
+	for _, e := range o.compactable(c) {
 		for pieces[0].Off+pieces[0].Len <= e.off {
 			pieces, at = pieces[1:], at+pieces[0].Len
 		}
@@ -85,6 +84,20 @@ func (o *operation) compact(c *command.DataCompact) (*command.DataResult, error)
 		o.put(in)
 	}
 	return answer(in), nil
+}
+
+// compactable loads the extents that c may move, in order.
+func (o *operation) compactable(c *command.DataCompact) (all []extent) {
+	ino, last := file.Ino(c.Ino), c.Pieces[len(c.Pieces)-1]
+	if !c.InlineOnly {
+		return o.overlapping(ino, c.Pieces[0].Off, last.Off+last.Len, 2*rowsPerStep, false)
+	}
+	for _, p := range c.Pieces {
+		if e, ok := extentAt(o.tx, ino, p.Off); ok {
+			all = append(all, e)
+		}
+	}
+	return all
 }
 
 func (e extent) partOf(p *command.DataPiece) bool {

@@ -44,10 +44,11 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	}
 	o.blocks.learn(c.Blocks)
 	for i, p := range c.Pieces {
+		e := extentOf(p)
 		if i == 0 && c.Fold != 0 && c.Fold != in.Version {
-			p = &command.DataPiece{Off: p.Off + c.FoldLen, Len: p.Len - c.FoldLen, Block: p.Block, BlockOff: p.BlockOff + c.FoldLen}
+			e = e.part(e.off+c.FoldLen, e.end())
 		}
-		o.place(in, p)
+		o.place(in, e)
 	}
 	if c.KeepSize {
 		end = c.Size
@@ -103,7 +104,7 @@ func (o *operation) append(c *command.DataAppend) (*command.DataResult, error) {
 		if c.Fold != 0 && c.Fold == in.Version && int64(len(in.Inline)) == c.FoldLen && in.InlineOff+c.FoldLen == at {
 			p.Off, p.Len, p.BlockOff = at-c.FoldLen, n+c.FoldLen, 0
 		}
-		o.place(in, p)
+		o.place(in, extentOf(p))
 	}
 	o.wrote(in, at+n, file.Range{From: at, To: at + n})
 	o.put(in)
@@ -145,6 +146,9 @@ func checkPieces(op string, in *command.DataInode, c *command.DataCommit) error 
 			fold = c.FoldLen
 		}
 		inside := len(p.Block) == 0 || p.BlockOff >= 0 && p.BlockOff+p.Len <= size[string(p.Block)]
+		if len(p.Inline) > 0 {
+			inside = len(p.Block) == file.BlockIDBytes && int64(len(p.Inline)) == p.Len
+		}
 		if p.Off < 0 || p.Len <= fold || fold < 0 || p.Len > maxOffset-p.Off || !inside {
 			return dc.Errorf(dc.Invalid, op, inoOf(in).String(), "piece %d: %d bytes at %d do not lie in its block", i, p.Len, p.Off)
 		}
@@ -164,14 +168,16 @@ func (o *operation) wrote(in *command.DataInode, end int64, changed ...file.Rang
 }
 
 // place puts one piece over whatever is there.
-func (o *operation) place(in *command.DataInode, p *command.DataPiece) {
-	end := p.Off + p.Len
-	o.punch(in, p.Off, end)
-	o.coverInline(in, p.Off, end)
-	if len(p.Block) == 0 {
-		return
+func (o *operation) place(in *command.DataInode, e extent) {
+	o.punch(in, e.off, e.end())
+	o.coverInline(in, e.off, e.end())
+	if len(e.block) > 0 {
+		o.setExtent(in, e)
 	}
-	o.setExtent(in, extent{off: p.Off, len: p.Len, block: p.Block, blockOff: p.BlockOff})
+}
+
+func extentOf(p *command.DataPiece) extent {
+	return extent{off: p.Off, len: p.Len, block: p.Block, blockOff: p.BlockOff, inline: p.Inline}
 }
 
 // An extent is a loaded extent row.
@@ -180,9 +186,24 @@ type extent struct {
 	block    []byte
 	blockOff int64
 	layout   file.Layout
+	inline   []byte // see inline_extents.go
 }
 
 func (e extent) end() int64 { return e.off + e.len }
+
+// part returns what e has of [from, to), which lies within it.
+func (e extent) part(from, to int64) extent {
+	if e.isInline() {
+		e.inline = e.inline[from-e.off : to-e.off]
+	}
+	e.off, e.len, e.blockOff = from, to-from, e.blockOff+from-e.off
+	return e
+}
+
+// on returns e as readers get it, with the nodes of its block.
+func (e extent) on(nodes []dc.NodeID) file.Extent {
+	return file.Extent{Off: e.off, Len: e.len, Block: e.blockID(), BlockOff: e.blockOff, Nodes: nodes, Inline: e.inline}
+}
 
 func (e extent) blockID() file.BlockID {
 	id, err := file.ParseBlockID(e.block)
@@ -193,7 +214,9 @@ func (e extent) blockID() file.BlockID {
 }
 
 func (o *operation) setExtent(in *command.DataInode, e extent) {
-	o.writeExtent(in, e)
+	if o.writeExtent(in, e); e.isInline() {
+		o.tx.Set(inlineKey(inoOf(in), e.off), nil)
+	}
 	in.Extents++
 	o.grow(in, e.len)
 }
@@ -202,12 +225,15 @@ func (o *operation) setExtent(in *command.DataInode, e extent) {
 func (o *operation) writeExtent(in *command.DataInode, e extent) {
 	e.layout = LayoutOf(in)
 	row := &command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff, Layout: uint32(e.layout)}
+	row.Inline = e.inline
 	o.tx.Set(extentKey(inoOf(in), e.off), encode(row))
 	o.blocks.countExtent(o.tx, e, 1)
 }
 
 func (o *operation) dropExtent(in *command.DataInode, e extent) {
-	o.tx.Delete(extentKey(inoOf(in), e.off))
+	if o.tx.Delete(extentKey(inoOf(in), e.off)); e.isInline() {
+		o.tx.Delete(inlineKey(inoOf(in), e.off))
+	}
 	o.blocks.countExtent(o.tx, e, -1)
 	in.Extents--
 	o.grow(in, -e.len)
@@ -236,10 +262,10 @@ func (o *operation) punch(in *command.DataInode, from, to int64) {
 func (o *operation) punchExtent(in *command.DataInode, e extent, from, to int64) {
 	o.dropExtent(in, e)
 	if e.off < from {
-		o.setExtent(in, extent{off: e.off, len: from - e.off, block: e.block, blockOff: e.blockOff})
+		o.setExtent(in, e.part(e.off, from))
 	}
 	if e.end() > to {
-		o.setExtent(in, extent{off: to, len: e.end() - to, block: e.block, blockOff: e.blockOff + to - e.off})
+		o.setExtent(in, e.part(to, e.end()))
 	}
 }
 
@@ -270,7 +296,7 @@ func (o *operation) overlapping(ino file.Ino, from, to int64, limit int, reverse
 func loadExtent(k, v []byte) extent {
 	var e command.DataExtent
 	decode("extent", v, &e)
-	return extent{off: extentOffset(k), len: e.Len, block: e.Block, blockOff: e.BlockOff, layout: file.Layout(e.Layout)}
+	return extent{extentOffset(k), e.Len, e.Block, e.BlockOff, file.Layout(e.Layout), e.Inline}
 }
 
 // fitsInline tells whether data at off can join the inline run, which stays one run of bounded length.

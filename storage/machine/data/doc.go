@@ -5,6 +5,7 @@
 // Concepts:
 //   - an inode has at most one inline run, the lowest layer of its content; extents lie above it and never overlap each other;
 //     a byte under neither is zero (a hole);
+//   - an inline extent has its bytes in its row, until the leader has moved them to a block;
 //   - a block row counts the extents that point into a block and names the nodes that hold it; when the last goes, garbage rows
 //     (one a node) ask for its deletion;
 //   - an orphan is an inode without names that waits to be purged: at once if no node has it open, else when the last closes it

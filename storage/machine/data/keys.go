@@ -11,6 +11,7 @@ import (
 
 // Row kinds, the third byte of every key.
 const (
+	kindInline  = 'A' // inode, offset -> nothing; only while the extent there is inline
 	kindBlock   = 'B' // block id -> DataBlock
 	kindExtent  = 'C' // inode, offset -> DataExtent
 	kindDentry  = 'D' // directory, name -> DataDentry
@@ -64,7 +65,7 @@ func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(k
 
 // inodeKinds are the kinds of rows that belong to an inode, in their order.
 var inodeKinds = []byte{
-	kindExtent, kindDentry, kindTimed, kindLayout, kindInode, kindLink, kindOrphan,
+	kindInline, kindExtent, kindDentry, kindTimed, kindLayout, kindInode, kindLink, kindOrphan,
 	kindRemoval, kindVersion, kindXattr, kindTrash,
 }
 

@@ -111,6 +111,9 @@ func ChangesLayout(change *command.DataSettings) bool {
 
 // countExtent counts an extent row that is stored or deleted in its block.
 func (b *blockRows) countExtent(rd storage.Reader, e extent, by int32) {
+	if e.isInline() {
+		return
+	}
 	b.count(rd, e.block, by)
 	if e.layout == 0 {
 		return

@@ -272,6 +272,9 @@ func (w *world) write(t *rapid.T) {
 		{Off: off, Len: int64(len(p)), Block: l.Block},
 		{Off: off + int64(len(p)) + 77, Len: int64(len(q)), Block: l.Block, BlockOff: int64(len(p))},
 	}}
+	if rapid.Bool().Draw(t, "inline extents") {
+		c.Blocks, c.Pieces[0].Inline, c.Pieces[1].Inline = nil, p, q
+	}
 	hole := rapid.Bool().Draw(t, "hole")
 	if hole {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: off + 5, Len: 100})
@@ -380,6 +383,7 @@ func (w *world) checkFile(t *rapid.T, rd storage.Reader, ino file.Ino, m *model,
 		t.Fatalf("%s has %d links and %d bytes, want %d and %d", ino, in.Nlink, in.Size, m.links, len(m.data))
 	}
 	ext, _ := Extents(rd, &command.DataInode{Ino: in.Ino, Extents: 1}, 0, 1<<20) // whatever the inode says of their number
+	checkInline(t, rd, ino, ext)
 	got := make([]byte, in.Size)
 	if in.InlineOff < in.Size {
 		copy(got[in.InlineOff:], in.Inline)
@@ -390,8 +394,11 @@ func (w *world) checkFile(t *rapid.T, rd storage.Reader, ino file.Ino, m *model,
 			t.Fatalf("%s of %d bytes has an extent %+v after offset %d", ino, in.Size, e, last)
 		}
 		last = e.End()
-		copy(got[e.Off:e.End()], w.blocks[e.Block][e.BlockOff:])
-		refs[e.Block]++
+		if copy(got[e.Off:e.End()], w.blocks[e.Block][e.BlockOff:]); len(e.Inline) == 0 {
+			refs[e.Block]++
+		} else if !bytes.Equal(got[e.Off:e.End()], e.Inline) {
+			t.Fatalf("%s: the inline extent at %d has other bytes than its block names", ino, e.Off)
+		}
 		held += e.Len
 	}
 	if !bytes.Equal(got, m.data) {
@@ -464,6 +471,7 @@ func TestMachineAgreesWithAPlainFilesystem(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"": w.check, "make": w.make, "make2": w.make, "link": w.link, "unlink": w.unlink, "rename": w.rename, "rename2": w.rename,
 			"write": w.write, "write2": w.write, "append": w.appendTo, "truncate": w.truncate, "purge": w.purge, "copy": w.copy, "compact": w.compact,
+			"copy inline": w.copyInline,
 		})
 	})
 }

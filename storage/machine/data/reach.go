@@ -77,7 +77,7 @@ func HasBlockRange(rd storage.Reader, a file.Access) bool {
 	before := storage.Span{Start: inoKey(kindExtent, a.Ino, 0), End: extentKey(a.Ino, a.Off+1), Reverse: true}
 	for k, v := range rd.Scan(before) {
 		e := loadExtent(k, v)
-		if e.end() <= a.Off || !bytes.Equal(e.block, a.Block) {
+		if e.end() <= a.Off || e.isInline() || !bytes.Equal(e.block, a.Block) {
 			return false
 		}
 		if a.BlockLen == 0 {

@@ -117,19 +117,23 @@ func List(rd storage.Reader, dir file.Ino, from []byte, limit int) ([]Entry, err
 }
 
 // Extents gives the extents of an inode that meet offsets from..., up to limit, with the nodes of their blocks, and the offset up to which they are all there.
+// Inline extents can end the page before the limit.
 func Extents(rd storage.Reader, in *command.DataInode, from int64, limit int) (all []file.Extent, to int64) {
 	if in.Extents == 0 {
 		return nil, maxOffset
 	}
 	ino, nodes := inoOf(in), map[string][]dc.NodeID{}
+	inlineBytes := 0
 	add := func(e extent) {
 		ns, ok := nodes[string(e.block)]
-		if !ok {
+		if e.isInline() {
+			ns, inlineBytes = nil, inlineBytes+len(e.inline)
+		} else if !ok {
 			row, _ := loadBlock(rd, e.block)
 			ns = nodesOf(row)
 			nodes[string(e.block)] = ns
 		}
-		all = append(all, file.Extent{Off: e.off, Len: e.len, Block: e.blockID(), BlockOff: e.blockOff, Nodes: ns})
+		all = append(all, e.on(ns))
 	}
 	head := storage.Span{Start: inoKey(kindExtent, ino, 0), End: extentKey(ino, from), Reverse: true}
 	for k, v := range rd.Scan(head) {
@@ -139,7 +143,7 @@ func Extents(rd storage.Reader, in *command.DataInode, from int64, limit int) (a
 		break
 	}
 	for k, v := range rd.Scan(storage.Span{Start: extentKey(ino, from), End: extentKey(ino, maxOffset)}) {
-		if len(all) >= limit {
+		if len(all) >= limit || inlineBytes >= inlinePageBytes {
 			return all, extentOffset(k)
 		}
 		add(loadExtent(k, v))

@@ -113,13 +113,16 @@ func firstVersion(rd storage.Reader, row []byte, tag uint64) (version, bool) {
 }
 
 // extentIn gives the extent that a stored row is, or is a version of. Either counts as a reference to its block.
-func extentIn(k, value []byte) (_ extent, ok bool) {
+// An inline extent has none, and is left out.
+func extentIn(k, value []byte) (e extent, ok bool) {
 	switch kind := k[prefixBytes-1]; {
 	case kind == kindExtent:
-		return loadExtent(k, value), true
+		e = loadExtent(k, value)
+		return e, !e.isInline()
 	case kind == kindVersion && k[prefixBytes+8] == kindExtent && len(value) > 0:
 		v := loadVersion(k, value)
-		return loadExtent(v.row, v.value), true
+		e = loadExtent(v.row, v.value)
+		return e, !e.isInline()
 	}
 	return extent{}, false
 }

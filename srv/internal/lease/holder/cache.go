@@ -163,7 +163,7 @@ func contentBytes(c *file.Content) int {
 	if c == nil {
 		return 0
 	}
-	return len(c.Inline) + 96*len(c.Extents)
+	return len(c.Inline) + 96*len(c.Extents) + c.InlineExtentBytes()
 }
 
 // Valid tells whether the cache may answer, and notes that it was asked.

@@ -1,0 +1,59 @@
+package datafs
+
+import (
+	"sort"
+	"sync/atomic"
+	"time"
+
+	"missingos/srv/dc/file"
+)
+
+// A few bytes that would have to be on disk before their commit travel in the commit instead, which saves one of two
+// synced rounds (docs/design/blocks.md#inline-extents).
+
+// inlinePauseFor is how long a node sends no inline extents after a leader has refused some.
+const inlinePauseFor = time.Second
+
+// An Inliner is a [Service] whose commits can carry a small block. client.Data is one.
+type Inliner interface {
+	InlineBlock(data []byte) (file.Location, error)
+}
+
+type inlinePause struct{ began atomic.Pointer[time.Time] }
+
+func (p *inlinePause) begin() { p.began.Store(new(time.Now())) }
+
+func (p *inlinePause) lasts() bool {
+	began := p.began.Load()
+	return began != nil && time.Since(*began) < inlinePauseFor
+}
+
+// carry puts what pack has made into the commit itself, and tells whether that is possible. Write-back has its own
+// way of saving the round, and a file with its own number of copies is to have that number.
+func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
+	service, ok := n.fs.cfg.Service.(Inliner)
+	if !ok || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || n.tree.Load() != 0 ||
+		n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() || n.fs.cfg.Format013.Check() != nil {
+		return false
+	}
+	l, err := service.InlineBlock(blocks[0])
+	if err != nil {
+		return false
+	}
+	commit.Blocks = []file.Location{l}
+	nameBlocks(commit)
+	return true
+}
+
+// overlayInline copies what inline extents have of [off, off+len(dst)) into dst.
+func overlayInline(extents []file.Extent, off int64, dst []byte) {
+	first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > off })
+	for _, e := range extents[first:] {
+		if e.Off >= off+int64(len(dst)) {
+			return
+		}
+		if from := max(off, e.Off); len(e.Inline) > 0 {
+			copy(dst[from-off:], e.Inline[from-e.Off:])
+		}
+	}
+}
