@@ -24,7 +24,8 @@ const controlKey = "data/%d/.dc"
 func (f *FS) Control(node uint64) synth.Dir {
 	dir, key := file.Ino(node), fmt.Sprintf(controlKey, node)
 	children := []synth.Named{
-		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
+		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir, f.ctl}},
+		{Name: "create", Node: ctlFile{f.creator(key+"/create", dir, dc.Principal{}), f, dir, f.creator}, Hidden: true},
 		{Name: "watch", Node: f.watchFile(key+"/watch", dir)},
 		{Name: snapshotsName, Node: synth.Static(key + "/" + snapshotsName)}, // to be listed; see LookupControl
 		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
@@ -81,6 +82,7 @@ type ctlFile struct {
 	synth.Node
 	fs  *FS
 	dir file.Ino
+	as  func(key string, dir file.Ino, who dc.Principal) synth.File
 }
 
 // Parallel keeps a long clone from holding up the other users of the file in the kernel.
@@ -94,7 +96,7 @@ func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 			"user 0 needs CAP_DAC_OVERRIDE and CAP_FOWNER to write to it, and tasks and containers do not have them "+
 				"here; use rm -rf")
 	}
-	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
+	return c.as(c.Key(), c.dir, who).Open(ctx, flags)
 }
 
 // An action is a command of a directory's ctl file that is not a setting. Its ctx names the user who opened the file.

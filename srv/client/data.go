@@ -338,6 +338,9 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target, Exclusive: m.Exclusive, Now: d.now(),
 		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable, Claim: uint32(m.Claim),
 	}
+	if f := m.Fill; f != nil {
+		q.Fill = &dcpb.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}
+	}
 	group := &d.groups[d.GroupOf(m.Dir.Slot())]
 	generation := group.cache.Generation()
 	if m.Open {

@@ -133,6 +133,10 @@ func TestCommandsOf013WaitForItsGate(t *testing.T) {
 	if _, err := d.Commit(ctx, file.Commit{Ino: f.Ino, KeepSize: true}); !errors.Is(err, dc.Unsupported) {
 		t.Errorf("a commit beyond the end: %v", err)
 	}
+	filled := file.Make{Dir: file.Root, Name: "g", Mode: file.Regular, Exclusive: true, Fill: &file.Fill{}}
+	if _, _, err := d.Make(ctx, filled); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("a creation with content: %v", err)
+	}
 	_ = c.Groups[1].Local(func(rd storage.Reader) error {
 		if use := data.LoadTrashUse(rd); use != data.TrashUnknown {
 			t.Errorf("data/1 has stored %q", use)

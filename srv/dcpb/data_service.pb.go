@@ -3664,12 +3664,13 @@ type DataMakeRequest struct {
 	Exclusive bool                   `protobuf:"varint,7,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	Now       int64                  `protobuf:"fixed64,8,opt,name=now,proto3" json:"now,omitempty"`
 	// If session is not 0, the file is open from then on (see DataOpenRequest).
-	Session       uint64  `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
-	Opened        uint64  `protobuf:"varint,10,opt,name=opened,proto3" json:"opened,omitempty"`
-	FullMode      *uint32 `protobuf:"varint,11,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"` // mode without the umask, for directories with a default access control list
-	Nameless      bool    `protobuf:"varint,12,opt,name=nameless,proto3" json:"nameless,omitempty"`
-	Linkable      bool    `protobuf:"varint,13,opt,name=linkable,proto3" json:"linkable,omitempty"`
-	Claim         uint32  `protobuf:"varint,14,opt,name=claim,proto3" json:"claim,omitempty"` // the bits of file.Claim that the caller wants on the file, if it is new
+	Session       uint64    `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
+	Opened        uint64    `protobuf:"varint,10,opt,name=opened,proto3" json:"opened,omitempty"`
+	FullMode      *uint32   `protobuf:"varint,11,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"` // mode without the umask, for directories with a default access control list
+	Nameless      bool      `protobuf:"varint,12,opt,name=nameless,proto3" json:"nameless,omitempty"`
+	Linkable      bool      `protobuf:"varint,13,opt,name=linkable,proto3" json:"linkable,omitempty"`
+	Claim         uint32    `protobuf:"varint,14,opt,name=claim,proto3" json:"claim,omitempty"` // the bits of file.Claim that the caller wants on the file, if it is new
+	Fill          *DataFill `protobuf:"bytes,15,opt,name=fill,proto3" json:"fill,omitempty"`    // format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3802,6 +3803,82 @@ func (x *DataMakeRequest) GetClaim() uint32 {
 	return 0
 }
 
+func (x *DataMakeRequest) GetFill() *DataFill {
+	if x != nil {
+		return x.Fill
+	}
+	return nil
+}
+
+// DataFill is file.Fill.
+type DataFill struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Mtime         int64                  `protobuf:"fixed64,2,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	XattrName     []byte                 `protobuf:"bytes,3,opt,name=xattr_name,json=xattrName,proto3" json:"xattr_name,omitempty"`
+	XattrValue    []byte                 `protobuf:"bytes,4,opt,name=xattr_value,json=xattrValue,proto3" json:"xattr_value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataFill) Reset() {
+	*x = DataFill{}
+	mi := &file_data_service_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataFill) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataFill) ProtoMessage() {}
+
+func (x *DataFill) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataFill.ProtoReflect.Descriptor instead.
+func (*DataFill) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *DataFill) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *DataFill) GetMtime() int64 {
+	if x != nil {
+		return x.Mtime
+	}
+	return 0
+}
+
+func (x *DataFill) GetXattrName() []byte {
+	if x != nil {
+		return x.XattrName
+	}
+	return nil
+}
+
+func (x *DataFill) GetXattrValue() []byte {
+	if x != nil {
+		return x.XattrValue
+	}
+	return nil
+}
+
 type DataLinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3815,7 +3892,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +3904,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +3917,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3892,7 +3969,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +3981,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +3994,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -3969,7 +4046,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4058,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4071,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -4055,7 +4132,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4144,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4157,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -4158,7 +4235,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4170,7 +4247,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4183,7 +4260,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -4274,7 +4351,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4286,7 +4363,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4299,7 +4376,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -4336,7 +4413,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4348,7 +4425,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4361,7 +4438,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -4423,7 +4500,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4512,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4525,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -4578,7 +4655,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4667,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4680,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -4674,7 +4751,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +4763,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +4776,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4791,7 +4868,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +4880,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +4893,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4856,7 +4933,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4868,7 +4945,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4881,7 +4958,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4901,7 +4978,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +4990,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +5003,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4955,7 +5032,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4967,7 +5044,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4980,7 +5057,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -5021,7 +5098,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5110,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5123,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -5073,7 +5150,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5162,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5175,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -5126,7 +5203,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5215,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5228,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -5185,7 +5262,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5197,7 +5274,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5210,7 +5287,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -5236,7 +5313,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5325,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5338,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -5281,7 +5358,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5370,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5383,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -5333,7 +5410,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5345,7 +5422,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5358,7 +5435,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -5383,7 +5460,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5472,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5485,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 type DataCareRequest struct {
@@ -5421,7 +5498,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5433,7 +5510,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5446,7 +5523,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5492,7 +5569,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5504,7 +5581,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5517,7 +5594,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5679,7 +5756,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5768,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5781,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5750,7 +5827,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5762,7 +5839,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5775,7 +5852,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5840,7 +5917,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +5929,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +5942,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5914,7 +5991,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5926,7 +6003,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5939,7 +6016,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5975,7 +6052,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6064,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6077,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -6049,7 +6126,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6061,7 +6138,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6074,7 +6151,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -6166,7 +6243,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6178,7 +6255,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6191,7 +6268,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -6286,7 +6363,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6298,7 +6375,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6311,7 +6388,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6385,7 +6462,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6474,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6410,7 +6487,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6517,7 +6594,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6529,7 +6606,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6542,7 +6619,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6590,7 +6667,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6602,7 +6679,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6615,7 +6692,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6644,7 +6721,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6656,7 +6733,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6669,7 +6746,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6717,7 +6794,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6729,7 +6806,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6742,7 +6819,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6817,7 +6894,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6829,7 +6906,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6842,7 +6919,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6869,7 +6946,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6881,7 +6958,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6894,7 +6971,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6963,7 +7040,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6975,7 +7052,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6988,7 +7065,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7015,7 +7092,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7027,7 +7104,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7040,7 +7117,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7065,7 +7142,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7077,7 +7154,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7090,7 +7167,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 type BlockSyncRequest struct {
@@ -7102,7 +7179,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7114,7 +7191,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7127,7 +7204,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7145,7 +7222,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7157,7 +7234,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7170,7 +7247,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 type BlockSpaceRequest struct {
@@ -7182,7 +7259,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7194,7 +7271,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7207,7 +7284,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7229,7 +7306,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7241,7 +7318,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7254,7 +7331,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7295,7 +7372,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7307,7 +7384,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7320,7 +7397,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7346,7 +7423,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7358,7 +7435,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7371,7 +7448,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -7391,7 +7468,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7403,7 +7480,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7416,7 +7493,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7445,7 +7522,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7457,7 +7534,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7470,7 +7547,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -7510,7 +7587,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7599,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7612,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7555,7 +7632,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7567,7 +7644,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7580,7 +7657,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -7607,7 +7684,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7619,7 +7696,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7632,7 +7709,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7658,7 +7735,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7670,7 +7747,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7683,7 +7760,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7704,7 +7781,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7716,7 +7793,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7729,7 +7806,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7763,7 +7840,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7775,7 +7852,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7788,7 +7865,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7814,7 +7891,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7826,7 +7903,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7839,7 +7916,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7858,7 +7935,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7870,7 +7947,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7883,7 +7960,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7912,7 +7989,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7924,7 +8001,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7937,7 +8014,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8019,7 +8096,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8031,7 +8108,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8044,7 +8121,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8063,7 +8140,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8075,7 +8152,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8088,7 +8165,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -8381,7 +8458,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05below\x18\x03 \x01(\fR\x05below\"7\n" +
 	"\rDataPathReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x04R\x04from\"\x84\x03\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\"\xa9\x03\n" +
 	"\x0fDataMakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -8397,9 +8474,17 @@ const file_data_service_proto_rawDesc = "" +
 	"\tfull_mode\x18\v \x01(\rH\x00R\bfullMode\x88\x01\x01\x12\x1a\n" +
 	"\bnameless\x18\f \x01(\bR\bnameless\x12\x1a\n" +
 	"\blinkable\x18\r \x01(\bR\blinkable\x12\x14\n" +
-	"\x05claim\x18\x0e \x01(\rR\x05claimB\f\n" +
+	"\x05claim\x18\x0e \x01(\rR\x05claim\x12#\n" +
+	"\x04fill\x18\x0f \x01(\v2\x0f.dc.v1.DataFillR\x04fillB\f\n" +
 	"\n" +
-	"_full_mode\"\x88\x01\n" +
+	"_full_mode\"t\n" +
+	"\bDataFill\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
+	"\x05mtime\x18\x02 \x01(\x10R\x05mtime\x12\x1d\n" +
+	"\n" +
+	"xattr_name\x18\x03 \x01(\fR\txattrName\x12\x1f\n" +
+	"\vxattr_value\x18\x04 \x01(\fR\n" +
+	"xattrValue\"\x88\x01\n" +
 	"\x0fDataLinkRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
@@ -8855,7 +8940,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 114)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -8911,106 +8996,107 @@ var file_data_service_proto_goTypes = []any{
 	(*DataPathRequest)(nil),           // 51: dc.v1.DataPathRequest
 	(*DataPathReply)(nil),             // 52: dc.v1.DataPathReply
 	(*DataMakeRequest)(nil),           // 53: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),           // 54: dc.v1.DataLinkRequest
-	(*DataDiscard)(nil),               // 55: dc.v1.DataDiscard
-	(*DataUnlinkRequest)(nil),         // 56: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),         // 57: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),        // 58: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),              // 59: dc.v1.DataLocation
-	(*DataPiece)(nil),                 // 60: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),         // 61: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),         // 62: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),          // 63: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),         // 64: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),           // 65: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),           // 66: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),             // 67: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),         // 68: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),           // 69: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),         // 70: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),           // 71: dc.v1.DataLocateReply
-	(*DataPlace)(nil),                 // 72: dc.v1.DataPlace
-	(*DataBadRequest)(nil),            // 73: dc.v1.DataBadRequest
-	(*DataBad)(nil),                   // 74: dc.v1.DataBad
-	(*DataBadReply)(nil),              // 75: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 76: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 77: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 78: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 79: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 80: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 81: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 82: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 83: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 84: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 85: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 86: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 87: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 88: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 89: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 90: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 91: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 92: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 93: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 94: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 95: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 96: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 97: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 98: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 99: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 100: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 101: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 102: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 103: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 104: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 105: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 106: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 107: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 108: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 109: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 110: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 111: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 112: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 113: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 114: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 115: dc.v1.DataSettings
-	(*Header)(nil),                    // 116: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 117: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 118: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 119: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 120: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 121: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 122: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 123: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 124: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 125: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 126: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 127: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 128: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 129: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 130: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 131: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 132: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 133: dc.v1.DataWriteBackReply
+	(*DataFill)(nil),                  // 54: dc.v1.DataFill
+	(*DataLinkRequest)(nil),           // 55: dc.v1.DataLinkRequest
+	(*DataDiscard)(nil),               // 56: dc.v1.DataDiscard
+	(*DataUnlinkRequest)(nil),         // 57: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 58: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 59: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 60: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 61: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 62: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 63: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 64: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 65: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 66: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 67: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 68: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 69: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 70: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 71: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 72: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 73: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 74: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 75: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 76: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 77: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 78: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 79: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 80: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 81: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 82: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 83: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 84: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 85: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 86: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 87: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 88: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 89: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 90: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 91: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 92: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 93: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 94: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 95: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 96: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 97: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 98: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 99: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 100: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 101: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 102: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 103: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 104: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 105: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 106: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 107: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 108: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 109: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 110: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 111: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 112: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 113: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 114: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 115: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 116: dc.v1.DataSettings
+	(*Header)(nil),                    // 117: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 118: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 119: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 120: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 121: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 122: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 123: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 124: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 125: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 126: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 127: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 128: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 129: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 130: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 131: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 132: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 133: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 134: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	115, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	116, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	116, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	117, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	116, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	116, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	117, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	117, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	116, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	116, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	116, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	116, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	117, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	117, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	117, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	117, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	116, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	117, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -9018,225 +9104,226 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	116, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	116, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	116, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	117, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	117, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	117, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	116, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	117, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	116, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	116, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	116, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	116, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	116, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	116, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	117, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	117, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	117, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	117, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	117, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	117, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	46,  // 39: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
 	42,  // 40: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	116, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	117, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
 	49,  // 42: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
 	44,  // 43: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	42,  // 44: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	116, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	116, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	116, // 47: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	116, // 48: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	55,  // 49: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	116, // 50: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	55,  // 51: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	116, // 52: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	116, // 53: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	59,  // 54: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	60,  // 55: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	116, // 56: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	59,  // 57: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	116, // 58: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	116, // 59: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	116, // 60: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	116, // 61: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	116, // 62: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	72,  // 63: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	116, // 64: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	74,  // 65: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	116, // 66: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	78,  // 67: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	79,  // 68: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	33,  // 69: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	116, // 70: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	82,  // 71: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	116, // 72: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 73: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	83,  // 74: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	83,  // 75: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	83,  // 76: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	116, // 77: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	83,  // 78: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	116, // 79: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	83,  // 80: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	83,  // 81: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	116, // 82: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	116, // 83: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	116, // 84: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	116, // 85: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	116, // 86: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	116, // 87: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	116, // 88: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	103, // 89: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	105, // 90: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	116, // 91: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	116, // 92: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	116, // 93: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	116, // 94: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 95: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 96: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 97: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 98: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 99: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	43,  // 100: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	43,  // 101: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	47,  // 102: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	117, // 103: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 104: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 105: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 106: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 107: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 108: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	53,  // 109: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	54,  // 110: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	56,  // 111: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	56,  // 112: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	57,  // 113: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	58,  // 114: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	61,  // 115: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	62,  // 116: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	63,  // 117: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	118, // 118: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 119: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 120: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	64,  // 121: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	66,  // 122: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	68,  // 123: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	70,  // 124: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	73,  // 125: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	76,  // 126: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 127: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 128: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 129: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	80,  // 130: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	84,  // 131: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	84,  // 132: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	84,  // 133: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	86,  // 134: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	88,  // 135: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 136: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 137: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 138: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 139: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 140: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 141: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	51,  // 142: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	112, // 143: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 144: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	119, // 145: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	119, // 146: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	119, // 147: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	120, // 148: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	121, // 149: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	122, // 150: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 151: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	123, // 152: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	124, // 153: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	125, // 154: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	90,  // 155: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	90,  // 156: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	92,  // 157: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	92,  // 158: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	94,  // 159: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	96,  // 160: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	98,  // 161: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	100, // 162: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	102, // 163: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	106, // 164: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	108, // 165: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	110, // 166: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 167: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 168: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 169: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 170: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 171: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	50,  // 172: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	45,  // 173: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	48,  // 174: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	126, // 175: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	114, // 176: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 177: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 178: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 179: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 180: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 181: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 182: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 183: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 184: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 185: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 186: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 187: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 188: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 189: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	127, // 190: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 191: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 192: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	65,  // 193: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	67,  // 194: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	69,  // 195: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	71,  // 196: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	75,  // 197: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	77,  // 198: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 199: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 200: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 201: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	81,  // 202: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	85,  // 203: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	85,  // 204: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	85,  // 205: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	87,  // 206: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	89,  // 207: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 208: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 209: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 210: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 211: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 212: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 213: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	52,  // 214: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	113, // 215: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	114, // 216: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	128, // 217: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	128, // 218: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	128, // 219: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 220: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	129, // 221: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 222: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	130, // 223: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	131, // 224: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	132, // 225: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	133, // 226: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	91,  // 227: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	91,  // 228: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	93,  // 229: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	93,  // 230: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	95,  // 231: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	97,  // 232: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	99,  // 233: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	101, // 234: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	104, // 235: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	107, // 236: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	109, // 237: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	111, // 238: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	167, // [167:239] is the sub-list for method output_type
-	95,  // [95:167] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	117, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	117, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	54,  // 47: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
+	117, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	117, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	56,  // 50: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
+	117, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	56,  // 52: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
+	117, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	117, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	60,  // 55: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	61,  // 56: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	117, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	60,  // 58: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	117, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	117, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	117, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	117, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	117, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	73,  // 64: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	117, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	75,  // 66: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	117, // 67: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	79,  // 68: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	80,  // 69: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	33,  // 70: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	117, // 71: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	83,  // 72: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	117, // 73: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 74: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	84,  // 75: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	84,  // 76: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	84,  // 77: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	117, // 78: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	84,  // 79: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	117, // 80: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	84,  // 81: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	84,  // 82: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	117, // 83: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	117, // 84: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	117, // 85: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	117, // 86: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	117, // 87: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	117, // 88: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	117, // 89: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	104, // 90: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	106, // 91: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	117, // 92: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	117, // 93: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	117, // 94: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	117, // 95: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 96: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 97: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 98: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 99: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 100: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 101: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	43,  // 102: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	47,  // 103: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	118, // 104: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 105: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 106: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 107: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 108: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 109: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	53,  // 110: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	55,  // 111: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	57,  // 112: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	57,  // 113: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	58,  // 114: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	59,  // 115: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	62,  // 116: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	63,  // 117: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	64,  // 118: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	119, // 119: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 120: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 121: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	65,  // 122: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	67,  // 123: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	69,  // 124: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	71,  // 125: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	74,  // 126: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	77,  // 127: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 128: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 129: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 130: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	81,  // 131: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	85,  // 132: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	85,  // 133: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	85,  // 134: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	87,  // 135: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	89,  // 136: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 137: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 138: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 139: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 140: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 141: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 142: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	51,  // 143: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	113, // 144: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 145: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	120, // 146: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	120, // 147: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	120, // 148: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	121, // 149: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	122, // 150: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	123, // 151: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 152: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	124, // 153: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	125, // 154: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	126, // 155: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	91,  // 156: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	91,  // 157: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	93,  // 158: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	93,  // 159: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	95,  // 160: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	97,  // 161: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	99,  // 162: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	101, // 163: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	103, // 164: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	107, // 165: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	109, // 166: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	111, // 167: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 168: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 169: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 170: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 171: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 172: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	50,  // 173: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	45,  // 174: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	48,  // 175: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	127, // 176: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	115, // 177: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 178: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 179: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 180: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 181: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 182: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 183: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 184: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 185: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 186: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 187: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 188: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 189: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 190: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	128, // 191: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 192: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 193: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	66,  // 194: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	68,  // 195: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	70,  // 196: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	72,  // 197: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	76,  // 198: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	78,  // 199: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 200: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 201: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 202: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	82,  // 203: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	86,  // 204: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	86,  // 205: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	86,  // 206: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	88,  // 207: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	90,  // 208: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 209: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 210: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 211: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 212: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 213: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 214: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	52,  // 215: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	114, // 216: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	115, // 217: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	129, // 218: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	129, // 219: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	129, // 220: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 221: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	130, // 222: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 223: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	131, // 224: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	132, // 225: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	133, // 226: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	134, // 227: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	92,  // 228: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	92,  // 229: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	94,  // 230: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	94,  // 231: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	96,  // 232: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	98,  // 233: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	100, // 234: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	102, // 235: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	105, // 236: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	108, // 237: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	110, // 238: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	112, // 239: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	168, // [168:240] is the sub-list for method output_type
+	96,  // [96:168] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -9252,15 +9339,15 @@ func file_data_service_proto_init() {
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[57].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[60].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[58].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   114,
+			NumMessages:   115,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

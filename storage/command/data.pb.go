@@ -79,7 +79,7 @@ func (x DataCloneTree_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataCloneTree_Step.Descriptor instead.
 func (DataCloneTree_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41, 0}
+	return file_data_proto_rawDescGZIP(), []int{42, 0}
 }
 
 type DataLeave_Step int32
@@ -137,7 +137,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57, 0}
+	return file_data_proto_rawDescGZIP(), []int{58, 0}
 }
 
 type DataArrive_Step int32
@@ -189,7 +189,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58, 0}
+	return file_data_proto_rawDescGZIP(), []int{59, 0}
 }
 
 type DataCommand struct {
@@ -1766,12 +1766,13 @@ type DataMake struct {
 	Target    []byte                 `protobuf:"bytes,5,opt,name=target,proto3" json:"target,omitempty"`
 	Exclusive bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	// Version 2 from here. full_mode is the mode without the umask, which counts instead where the directory has a default access control list.
-	FullMode      *uint32 `protobuf:"varint,7,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"`
-	Nameless      bool    `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"`  // O_TMPFILE: no entry; name is empty
-	Linkable      bool    `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`  // a nameless file that may be given a name
-	Slot          *uint32 `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`   // version 5: of the new inode; default: its directory's
-	Whiteout      bool    `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: a character device 0:0, which any user may make
-	Seq           uint64  `protobuf:"varint,12,opt,name=seq,proto3" json:"seq,omitempty"`           // only in a batch: the reserved sequence number of the new inode
+	FullMode      *uint32   `protobuf:"varint,7,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"`
+	Nameless      bool      `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"`  // O_TMPFILE: no entry; name is empty
+	Linkable      bool      `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`  // a nameless file that may be given a name
+	Slot          *uint32   `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`   // version 5: of the new inode; default: its directory's
+	Whiteout      bool      `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: a character device 0:0, which any user may make
+	Seq           uint64    `protobuf:"varint,12,opt,name=seq,proto3" json:"seq,omitempty"`           // only in a batch: the reserved sequence number of the new inode
+	Fill          *DataFill `protobuf:"bytes,13,opt,name=fill,proto3" json:"fill,omitempty"`          // format 0.13: what a new regular file has from the start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1890,6 +1891,82 @@ func (x *DataMake) GetSeq() uint64 {
 	return 0
 }
 
+func (x *DataMake) GetFill() *DataFill {
+	if x != nil {
+		return x.Fill
+	}
+	return nil
+}
+
+// DataFill is file.Fill.
+type DataFill struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Mtime         int64                  `protobuf:"fixed64,2,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	XattrName     []byte                 `protobuf:"bytes,3,opt,name=xattr_name,json=xattrName,proto3" json:"xattr_name,omitempty"`
+	XattrValue    []byte                 `protobuf:"bytes,4,opt,name=xattr_value,json=xattrValue,proto3" json:"xattr_value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataFill) Reset() {
+	*x = DataFill{}
+	mi := &file_data_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataFill) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataFill) ProtoMessage() {}
+
+func (x *DataFill) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataFill.ProtoReflect.Descriptor instead.
+func (*DataFill) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DataFill) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *DataFill) GetMtime() int64 {
+	if x != nil {
+		return x.Mtime
+	}
+	return 0
+}
+
+func (x *DataFill) GetXattrName() []byte {
+	if x != nil {
+		return x.XattrName
+	}
+	return nil
+}
+
+func (x *DataFill) GetXattrValue() []byte {
+	if x != nil {
+		return x.XattrValue
+	}
+	return nil
+}
+
 type DataLink struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
@@ -1901,7 +1978,7 @@ type DataLink struct {
 
 func (x *DataLink) Reset() {
 	*x = DataLink{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1990,7 @@ func (x *DataLink) String() string {
 func (*DataLink) ProtoMessage() {}
 
 func (x *DataLink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +2003,7 @@ func (x *DataLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLink.ProtoReflect.Descriptor instead.
 func (*DataLink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataLink) GetIno() uint64 {
@@ -1965,7 +2042,7 @@ type DataUnlink struct {
 
 func (x *DataUnlink) Reset() {
 	*x = DataUnlink{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2054,7 @@ func (x *DataUnlink) String() string {
 func (*DataUnlink) ProtoMessage() {}
 
 func (x *DataUnlink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2067,7 @@ func (x *DataUnlink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlink.ProtoReflect.Descriptor instead.
 func (*DataUnlink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataUnlink) GetParent() uint64 {
@@ -2049,7 +2126,7 @@ type DataPrune struct {
 
 func (x *DataPrune) Reset() {
 	*x = DataPrune{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2138,7 @@ func (x *DataPrune) String() string {
 func (*DataPrune) ProtoMessage() {}
 
 func (x *DataPrune) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2151,7 @@ func (x *DataPrune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPrune.ProtoReflect.Descriptor instead.
 func (*DataPrune) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataPrune) GetTop() uint64 {
@@ -2119,7 +2196,7 @@ type DataDiscard struct {
 
 func (x *DataDiscard) Reset() {
 	*x = DataDiscard{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2208,7 @@ func (x *DataDiscard) String() string {
 func (*DataDiscard) ProtoMessage() {}
 
 func (x *DataDiscard) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2221,7 @@ func (x *DataDiscard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDiscard.ProtoReflect.Descriptor instead.
 func (*DataDiscard) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataDiscard) GetTree() uint64 {
@@ -2192,7 +2269,7 @@ type DataTrashUse struct {
 
 func (x *DataTrashUse) Reset() {
 	*x = DataTrashUse{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2281,7 @@ func (x *DataTrashUse) String() string {
 func (*DataTrashUse) ProtoMessage() {}
 
 func (x *DataTrashUse) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2294,7 @@ func (x *DataTrashUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTrashUse.ProtoReflect.Descriptor instead.
 func (*DataTrashUse) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataTrashUse) GetUsed() bool {
@@ -2240,7 +2317,7 @@ type DataExpire struct {
 
 func (x *DataExpire) Reset() {
 	*x = DataExpire{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2329,7 @@ func (x *DataExpire) String() string {
 func (*DataExpire) ProtoMessage() {}
 
 func (x *DataExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2342,7 @@ func (x *DataExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExpire.ProtoReflect.Descriptor instead.
 func (*DataExpire) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataExpire) GetTrash() uint64 {
@@ -2309,7 +2386,7 @@ type DataOpenEntry struct {
 
 func (x *DataOpenEntry) Reset() {
 	*x = DataOpenEntry{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2398,7 @@ func (x *DataOpenEntry) String() string {
 func (*DataOpenEntry) ProtoMessage() {}
 
 func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2411,7 @@ func (x *DataOpenEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataOpenEntry.ProtoReflect.Descriptor instead.
 func (*DataOpenEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataOpenEntry) GetRemover() uint64 {
@@ -2378,7 +2455,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2467,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2480,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -2448,7 +2525,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2537,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2550,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -2535,7 +2612,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2547,7 +2624,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2560,7 +2637,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -2637,7 +2714,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2726,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2739,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -2699,7 +2776,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2711,7 +2788,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2724,7 +2801,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2782,7 +2859,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2871,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2884,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -2905,7 +2982,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +2994,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +3007,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -2958,7 +3035,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3047,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3060,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -3013,7 +3090,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3102,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3115,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -3082,7 +3159,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3171,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3184,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -3157,7 +3234,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3246,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3259,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -3223,7 +3300,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3312,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3325,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -3275,7 +3352,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3364,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3377,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -3328,7 +3405,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3340,7 +3417,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3353,7 +3430,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -3415,7 +3492,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3427,7 +3504,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3440,7 +3517,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -3460,7 +3537,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3549,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3562,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -3514,7 +3591,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3603,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3616,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -3568,7 +3645,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +3657,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +3670,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -3641,7 +3718,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3730,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3743,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -3732,7 +3809,7 @@ type DataCloneTree struct {
 
 func (x *DataCloneTree) Reset() {
 	*x = DataCloneTree{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3821,7 @@ func (x *DataCloneTree) String() string {
 func (*DataCloneTree) ProtoMessage() {}
 
 func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3834,7 @@ func (x *DataCloneTree) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneTree.ProtoReflect.Descriptor instead.
 func (*DataCloneTree) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataCloneTree) GetStep() DataCloneTree_Step {
@@ -3810,7 +3887,7 @@ type DataCloneEntry struct {
 
 func (x *DataCloneEntry) Reset() {
 	*x = DataCloneEntry{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3822,7 +3899,7 @@ func (x *DataCloneEntry) String() string {
 func (*DataCloneEntry) ProtoMessage() {}
 
 func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3835,7 +3912,7 @@ func (x *DataCloneEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneEntry.ProtoReflect.Descriptor instead.
 func (*DataCloneEntry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataCloneEntry) GetFrom() uint64 {
@@ -3884,7 +3961,7 @@ type DataCloneCursor struct {
 
 func (x *DataCloneCursor) Reset() {
 	*x = DataCloneCursor{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +3973,7 @@ func (x *DataCloneCursor) String() string {
 func (*DataCloneCursor) ProtoMessage() {}
 
 func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +3986,7 @@ func (x *DataCloneCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneCursor.ProtoReflect.Descriptor instead.
 func (*DataCloneCursor) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataCloneCursor) GetSnapshot() uint64 {
@@ -3935,7 +4012,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4024,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4037,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -3979,7 +4056,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4068,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4081,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -4065,7 +4142,7 @@ type DataHeldLock struct {
 
 func (x *DataHeldLock) Reset() {
 	*x = DataHeldLock{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4077,7 +4154,7 @@ func (x *DataHeldLock) String() string {
 func (*DataHeldLock) ProtoMessage() {}
 
 func (x *DataHeldLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4090,7 +4167,7 @@ func (x *DataHeldLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldLock.ProtoReflect.Descriptor instead.
 func (*DataHeldLock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataHeldLock) GetIno() uint64 {
@@ -4156,7 +4233,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4245,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4258,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -4230,7 +4307,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4242,7 +4319,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[48]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4255,7 +4332,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{48}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -4288,7 +4365,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4377,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[49]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4390,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{49}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -4382,7 +4459,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4394,7 +4471,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[50]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4407,7 +4484,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{50}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -4477,7 +4554,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4566,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[51]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4579,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{51}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -4539,7 +4616,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4551,7 +4628,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[52]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4564,7 +4641,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{52}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -4606,7 +4683,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4618,7 +4695,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[53]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4631,7 +4708,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{53}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -4658,7 +4735,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4747,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[54]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4760,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{54}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -4710,7 +4787,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +4799,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[55]
+	mi := &file_data_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +4812,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{55}
+	return file_data_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -4806,7 +4883,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +4895,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[56]
+	mi := &file_data_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +4908,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{56}
+	return file_data_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -4868,7 +4945,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +4957,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[57]
+	mi := &file_data_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +4970,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{57}
+	return file_data_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -4941,7 +5018,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4953,7 +5030,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[58]
+	mi := &file_data_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4966,7 +5043,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{58}
+	return file_data_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -5035,7 +5112,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5124,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[59]
+	mi := &file_data_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5137,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{59}
+	return file_data_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataFence) GetLock() string {
@@ -5104,7 +5181,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5116,7 +5193,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[60]
+	mi := &file_data_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5129,7 +5206,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{60}
+	return file_data_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -5309,7 +5386,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5398,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[61]
+	mi := &file_data_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5411,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{61}
+	return file_data_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -5638,7 +5715,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5650,7 +5727,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[62]
+	mi := &file_data_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5663,7 +5740,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{62}
+	return file_data_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -5712,7 +5789,7 @@ type DataQuotaNames struct {
 
 func (x *DataQuotaNames) Reset() {
 	*x = DataQuotaNames{}
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +5801,7 @@ func (x *DataQuotaNames) String() string {
 func (*DataQuotaNames) ProtoMessage() {}
 
 func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[63]
+	mi := &file_data_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +5814,7 @@ func (x *DataQuotaNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaNames.ProtoReflect.Descriptor instead.
 func (*DataQuotaNames) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{63}
+	return file_data_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataQuotaNames) GetDir() uint64 {
@@ -5771,7 +5848,7 @@ type DataQuotaCount struct {
 
 func (x *DataQuotaCount) Reset() {
 	*x = DataQuotaCount{}
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5783,7 +5860,7 @@ func (x *DataQuotaCount) String() string {
 func (*DataQuotaCount) ProtoMessage() {}
 
 func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[64]
+	mi := &file_data_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5796,7 +5873,7 @@ func (x *DataQuotaCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaCount.ProtoReflect.Descriptor instead.
 func (*DataQuotaCount) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{64}
+	return file_data_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataQuotaCount) GetFiles() int64 {
@@ -5860,7 +5937,7 @@ type DataQuotaRepair struct {
 
 func (x *DataQuotaRepair) Reset() {
 	*x = DataQuotaRepair{}
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +5949,7 @@ func (x *DataQuotaRepair) String() string {
 func (*DataQuotaRepair) ProtoMessage() {}
 
 func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[65]
+	mi := &file_data_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +5962,7 @@ func (x *DataQuotaRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataQuotaRepair.ProtoReflect.Descriptor instead.
 func (*DataQuotaRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{65}
+	return file_data_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataQuotaRepair) GetSlot() uint32 {
@@ -5924,7 +6001,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5936,7 +6013,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[66]
+	mi := &file_data_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5949,7 +6026,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{66}
+	return file_data_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -6007,7 +6084,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6096,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[67]
+	mi := &file_data_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6109,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{67}
+	return file_data_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -6082,7 +6159,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6171,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[68]
+	mi := &file_data_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6184,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{68}
+	return file_data_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -6148,7 +6225,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6160,7 +6237,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[69]
+	mi := &file_data_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6173,7 +6250,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{69}
+	return file_data_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -6194,7 +6271,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6206,7 +6283,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[70]
+	mi := &file_data_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6219,7 +6296,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{70}
+	return file_data_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -6253,7 +6330,7 @@ type DataRaiseFences struct {
 
 func (x *DataRaiseFences) Reset() {
 	*x = DataRaiseFences{}
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6342,7 @@ func (x *DataRaiseFences) String() string {
 func (*DataRaiseFences) ProtoMessage() {}
 
 func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[71]
+	mi := &file_data_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6355,7 @@ func (x *DataRaiseFences) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRaiseFences.ProtoReflect.Descriptor instead.
 func (*DataRaiseFences) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{71}
+	return file_data_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataRaiseFences) GetFences() []*DataFence {
@@ -6414,7 +6491,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1f\n" +
 	"\vtrash_entry\x18< \x01(\x04R\n" +
-	"trashEntry\"\xcc\x02\n" +
+	"trashEntry\"\xf9\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -6428,10 +6505,18 @@ const file_data_proto_rawDesc = "" +
 	"\x04slot\x18\n" +
 	" \x01(\rH\x01R\x04slot\x88\x01\x01\x12\x1a\n" +
 	"\bwhiteout\x18\v \x01(\bR\bwhiteout\x12\x10\n" +
-	"\x03seq\x18\f \x01(\x04R\x03seqB\f\n" +
+	"\x03seq\x18\f \x01(\x04R\x03seq\x12+\n" +
+	"\x04fill\x18\r \x01(\v2\x17.dc.command.v1.DataFillR\x04fillB\f\n" +
 	"\n" +
 	"_full_modeB\a\n" +
-	"\x05_slot\"H\n" +
+	"\x05_slot\"t\n" +
+	"\bDataFill\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
+	"\x05mtime\x18\x02 \x01(\x10R\x05mtime\x12\x1d\n" +
+	"\n" +
+	"xattr_name\x18\x03 \x01(\fR\txattrName\x12\x1f\n" +
+	"\vxattr_value\x18\x04 \x01(\fR\n" +
+	"xattrValue\"H\n" +
 	"\bDataLink\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -6859,7 +6944,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_data_proto_goTypes = []any{
 	(DataCloneTree_Step)(0),      // 0: dc.command.v1.DataCloneTree.Step
 	(DataLeave_Step)(0),          // 1: dc.command.v1.DataLeave.Step
@@ -6879,166 +6964,168 @@ var file_data_proto_goTypes = []any{
 	(*DataRows)(nil),             // 15: dc.command.v1.DataRows
 	(*DataCaller)(nil),           // 16: dc.command.v1.DataCaller
 	(*DataMake)(nil),             // 17: dc.command.v1.DataMake
-	(*DataLink)(nil),             // 18: dc.command.v1.DataLink
-	(*DataUnlink)(nil),           // 19: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),            // 20: dc.command.v1.DataPrune
-	(*DataDiscard)(nil),          // 21: dc.command.v1.DataDiscard
-	(*DataTrashUse)(nil),         // 22: dc.command.v1.DataTrashUse
-	(*DataExpire)(nil),           // 23: dc.command.v1.DataExpire
-	(*DataOpenEntry)(nil),        // 24: dc.command.v1.DataOpenEntry
-	(*DataName)(nil),             // 25: dc.command.v1.DataName
-	(*DataRename)(nil),           // 26: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),          // 27: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),         // 28: dc.command.v1.DataLocation
-	(*DataPiece)(nil),            // 29: dc.command.v1.DataPiece
-	(*DataCommit)(nil),           // 30: dc.command.v1.DataCommit
-	(*DataRevision)(nil),         // 31: dc.command.v1.DataRevision
-	(*DataTimes)(nil),            // 32: dc.command.v1.DataTimes
-	(*DataCompact)(nil),          // 33: dc.command.v1.DataCompact
-	(*DataAppend)(nil),           // 34: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),         // 35: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil),      // 36: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),            // 37: dc.command.v1.DataPurge
-	(*DataRepair)(nil),           // 38: dc.command.v1.DataRepair
-	(*DataForget)(nil),           // 39: dc.command.v1.DataForget
-	(*DataGarbage)(nil),          // 40: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),         // 41: dc.command.v1.DataRelocate
-	(*DataMove)(nil),             // 42: dc.command.v1.DataMove
-	(*DataClone)(nil),            // 43: dc.command.v1.DataClone
-	(*DataCloneTree)(nil),        // 44: dc.command.v1.DataCloneTree
-	(*DataCloneEntry)(nil),       // 45: dc.command.v1.DataCloneEntry
-	(*DataCloneCursor)(nil),      // 46: dc.command.v1.DataCloneCursor
-	(*DataLockEpoch)(nil),        // 47: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil),      // 48: dc.command.v1.DataLockSession
-	(*DataHeldLock)(nil),         // 49: dc.command.v1.DataHeldLock
-	(*DataSpread)(nil),           // 50: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),          // 51: dc.command.v1.DataPlanner
-	(*DataLend)(nil),             // 52: dc.command.v1.DataLend
-	(*DataLoan)(nil),             // 53: dc.command.v1.DataLoan
-	(*DataRow)(nil),              // 54: dc.command.v1.DataRow
-	(*DataSettle)(nil),           // 55: dc.command.v1.DataSettle
-	(*DataRecall)(nil),           // 56: dc.command.v1.DataRecall
-	(*DataSettled)(nil),          // 57: dc.command.v1.DataSettled
-	(*DataShare)(nil),            // 58: dc.command.v1.DataShare
-	(*DataPlace)(nil),            // 59: dc.command.v1.DataPlace
-	(*DataLeave)(nil),            // 60: dc.command.v1.DataLeave
-	(*DataArrive)(nil),           // 61: dc.command.v1.DataArrive
-	(*DataFence)(nil),            // 62: dc.command.v1.DataFence
-	(*DataResult)(nil),           // 63: dc.command.v1.DataResult
-	(*DataInode)(nil),            // 64: dc.command.v1.DataInode
-	(*DataDentry)(nil),           // 65: dc.command.v1.DataDentry
-	(*DataQuotaNames)(nil),       // 66: dc.command.v1.DataQuotaNames
-	(*DataQuotaCount)(nil),       // 67: dc.command.v1.DataQuotaCount
-	(*DataQuotaRepair)(nil),      // 68: dc.command.v1.DataQuotaRepair
-	(*DataRemoval)(nil),          // 69: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),           // 70: dc.command.v1.DataExtent
-	(*DataBlock)(nil),            // 71: dc.command.v1.DataBlock
-	(*DataLocks)(nil),            // 72: dc.command.v1.DataLocks
-	(*DataUsage)(nil),            // 73: dc.command.v1.DataUsage
-	(*DataRaiseFences)(nil),      // 74: dc.command.v1.DataRaiseFences
-	(*DataCatalogStep)(nil),      // 75: dc.command.v1.DataCatalogStep
-	(*DataSnapshotList)(nil),     // 76: dc.command.v1.DataSnapshotList
-	(*DataPin)(nil),              // 77: dc.command.v1.DataPin
-	(*DataDropVersions)(nil),     // 78: dc.command.v1.DataDropVersions
+	(*DataFill)(nil),             // 18: dc.command.v1.DataFill
+	(*DataLink)(nil),             // 19: dc.command.v1.DataLink
+	(*DataUnlink)(nil),           // 20: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),            // 21: dc.command.v1.DataPrune
+	(*DataDiscard)(nil),          // 22: dc.command.v1.DataDiscard
+	(*DataTrashUse)(nil),         // 23: dc.command.v1.DataTrashUse
+	(*DataExpire)(nil),           // 24: dc.command.v1.DataExpire
+	(*DataOpenEntry)(nil),        // 25: dc.command.v1.DataOpenEntry
+	(*DataName)(nil),             // 26: dc.command.v1.DataName
+	(*DataRename)(nil),           // 27: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),          // 28: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),         // 29: dc.command.v1.DataLocation
+	(*DataPiece)(nil),            // 30: dc.command.v1.DataPiece
+	(*DataCommit)(nil),           // 31: dc.command.v1.DataCommit
+	(*DataRevision)(nil),         // 32: dc.command.v1.DataRevision
+	(*DataTimes)(nil),            // 33: dc.command.v1.DataTimes
+	(*DataCompact)(nil),          // 34: dc.command.v1.DataCompact
+	(*DataAppend)(nil),           // 35: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),         // 36: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil),      // 37: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),            // 38: dc.command.v1.DataPurge
+	(*DataRepair)(nil),           // 39: dc.command.v1.DataRepair
+	(*DataForget)(nil),           // 40: dc.command.v1.DataForget
+	(*DataGarbage)(nil),          // 41: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),         // 42: dc.command.v1.DataRelocate
+	(*DataMove)(nil),             // 43: dc.command.v1.DataMove
+	(*DataClone)(nil),            // 44: dc.command.v1.DataClone
+	(*DataCloneTree)(nil),        // 45: dc.command.v1.DataCloneTree
+	(*DataCloneEntry)(nil),       // 46: dc.command.v1.DataCloneEntry
+	(*DataCloneCursor)(nil),      // 47: dc.command.v1.DataCloneCursor
+	(*DataLockEpoch)(nil),        // 48: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil),      // 49: dc.command.v1.DataLockSession
+	(*DataHeldLock)(nil),         // 50: dc.command.v1.DataHeldLock
+	(*DataSpread)(nil),           // 51: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),          // 52: dc.command.v1.DataPlanner
+	(*DataLend)(nil),             // 53: dc.command.v1.DataLend
+	(*DataLoan)(nil),             // 54: dc.command.v1.DataLoan
+	(*DataRow)(nil),              // 55: dc.command.v1.DataRow
+	(*DataSettle)(nil),           // 56: dc.command.v1.DataSettle
+	(*DataRecall)(nil),           // 57: dc.command.v1.DataRecall
+	(*DataSettled)(nil),          // 58: dc.command.v1.DataSettled
+	(*DataShare)(nil),            // 59: dc.command.v1.DataShare
+	(*DataPlace)(nil),            // 60: dc.command.v1.DataPlace
+	(*DataLeave)(nil),            // 61: dc.command.v1.DataLeave
+	(*DataArrive)(nil),           // 62: dc.command.v1.DataArrive
+	(*DataFence)(nil),            // 63: dc.command.v1.DataFence
+	(*DataResult)(nil),           // 64: dc.command.v1.DataResult
+	(*DataInode)(nil),            // 65: dc.command.v1.DataInode
+	(*DataDentry)(nil),           // 66: dc.command.v1.DataDentry
+	(*DataQuotaNames)(nil),       // 67: dc.command.v1.DataQuotaNames
+	(*DataQuotaCount)(nil),       // 68: dc.command.v1.DataQuotaCount
+	(*DataQuotaRepair)(nil),      // 69: dc.command.v1.DataQuotaRepair
+	(*DataRemoval)(nil),          // 70: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),           // 71: dc.command.v1.DataExtent
+	(*DataBlock)(nil),            // 72: dc.command.v1.DataBlock
+	(*DataLocks)(nil),            // 73: dc.command.v1.DataLocks
+	(*DataUsage)(nil),            // 74: dc.command.v1.DataUsage
+	(*DataRaiseFences)(nil),      // 75: dc.command.v1.DataRaiseFences
+	(*DataCatalogStep)(nil),      // 76: dc.command.v1.DataCatalogStep
+	(*DataSnapshotList)(nil),     // 77: dc.command.v1.DataSnapshotList
+	(*DataPin)(nil),              // 78: dc.command.v1.DataPin
+	(*DataDropVersions)(nil),     // 79: dc.command.v1.DataDropVersions
 }
 var file_data_proto_depIdxs = []int32{
 	16, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	53, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	21, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
+	54, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	22, // 2: dc.command.v1.DataCommand.discard:type_name -> dc.command.v1.DataDiscard
 	17, // 3: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	18, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	19, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	26, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	27, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	30, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	34, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	35, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	36, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	37, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	39, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	41, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	43, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	47, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	48, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	20, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	38, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	50, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	52, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	55, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	56, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	57, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	60, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	61, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	51, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	33, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	23, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
+	19, // 4: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	20, // 5: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	27, // 6: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	28, // 7: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	31, // 8: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	35, // 9: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	36, // 10: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	37, // 11: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	38, // 12: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	40, // 13: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	42, // 14: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	44, // 15: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	48, // 16: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	49, // 17: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	21, // 18: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	39, // 19: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	51, // 20: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	53, // 21: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	56, // 22: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	57, // 23: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	58, // 24: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	61, // 25: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	62, // 26: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	52, // 27: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	34, // 28: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	24, // 29: dc.command.v1.DataCommand.expire:type_name -> dc.command.v1.DataExpire
 	7,  // 30: dc.command.v1.DataCommand.relayout:type_name -> dc.command.v1.DataRelayout
 	5,  // 31: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
-	75, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
-	76, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
-	77, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
-	78, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
-	44, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
+	76, // 32: dc.command.v1.DataCommand.catalog_step:type_name -> dc.command.v1.DataCatalogStep
+	77, // 33: dc.command.v1.DataCommand.snapshot_list:type_name -> dc.command.v1.DataSnapshotList
+	78, // 34: dc.command.v1.DataCommand.pin:type_name -> dc.command.v1.DataPin
+	79, // 35: dc.command.v1.DataCommand.drop_versions:type_name -> dc.command.v1.DataDropVersions
+	45, // 36: dc.command.v1.DataCommand.clone_tree:type_name -> dc.command.v1.DataCloneTree
 	12, // 37: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
 	13, // 38: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
 	14, // 39: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
-	22, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
-	74, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
+	23, // 40: dc.command.v1.DataCommand.trash_use:type_name -> dc.command.v1.DataTrashUse
+	75, // 41: dc.command.v1.DataCommand.raise_fences:type_name -> dc.command.v1.DataRaiseFences
 	4,  // 42: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
 	10, // 43: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
 	10, // 44: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
 	3,  // 45: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
-	54, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
-	69, // 47: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	25, // 48: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	28, // 49: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	29, // 50: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	32, // 51: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	31, // 52: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	28, // 53: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	29, // 54: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	28, // 55: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	73, // 56: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	73, // 57: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	68, // 58: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
-	40, // 59: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	42, // 60: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	31, // 61: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	31, // 62: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	0,  // 63: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
-	45, // 64: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
-	49, // 65: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
-	54, // 66: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	54, // 67: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	53, // 68: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	59, // 69: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	60, // 70: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	1,  // 71: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	2,  // 72: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	54, // 73: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	28, // 74: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	62, // 75: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	64, // 76: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	53, // 77: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	25, // 78: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	69, // 79: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	10, // 80: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
-	24, // 81: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
-	46, // 82: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
-	6,  // 83: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
-	4,  // 84: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
-	66, // 85: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
-	16, // 86: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
-	67, // 87: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
-	67, // 88: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
-	16, // 89: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	9,  // 90: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
-	62, // 91: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
-	92, // [92:92] is the sub-list for method output_type
-	92, // [92:92] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	55, // 46: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	18, // 47: dc.command.v1.DataMake.fill:type_name -> dc.command.v1.DataFill
+	70, // 48: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	26, // 49: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	29, // 50: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	30, // 51: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	33, // 52: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	32, // 53: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	29, // 54: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	30, // 55: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	29, // 56: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	74, // 57: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	74, // 58: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	69, // 59: dc.command.v1.DataRepair.quota:type_name -> dc.command.v1.DataQuotaRepair
+	41, // 60: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	43, // 61: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	32, // 62: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	32, // 63: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	0,  // 64: dc.command.v1.DataCloneTree.step:type_name -> dc.command.v1.DataCloneTree.Step
+	46, // 65: dc.command.v1.DataCloneTree.entries:type_name -> dc.command.v1.DataCloneEntry
+	50, // 66: dc.command.v1.DataLockSession.held:type_name -> dc.command.v1.DataHeldLock
+	55, // 67: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	55, // 68: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	54, // 69: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	60, // 70: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	61, // 71: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	1,  // 72: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	2,  // 73: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	55, // 74: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	29, // 75: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	63, // 76: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	65, // 77: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	54, // 78: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	26, // 79: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	70, // 80: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	10, // 81: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	25, // 82: dc.command.v1.DataInode.open_entries:type_name -> dc.command.v1.DataOpenEntry
+	47, // 83: dc.command.v1.DataInode.cloning:type_name -> dc.command.v1.DataCloneCursor
+	6,  // 84: dc.command.v1.DataInode.layout:type_name -> dc.command.v1.DataLayout
+	4,  // 85: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	67, // 86: dc.command.v1.DataInode.quotas:type_name -> dc.command.v1.DataQuotaNames
+	16, // 87: dc.command.v1.DataDentry.remover:type_name -> dc.command.v1.DataCaller
+	68, // 88: dc.command.v1.DataQuotaRepair.was:type_name -> dc.command.v1.DataQuotaCount
+	68, // 89: dc.command.v1.DataQuotaRepair.is:type_name -> dc.command.v1.DataQuotaCount
+	16, // 90: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	9,  // 91: dc.command.v1.DataBlock.layouts:type_name -> dc.command.v1.DataLayoutRefs
+	63, // 92: dc.command.v1.DataRaiseFences.fences:type_name -> dc.command.v1.DataFence
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -7090,17 +7177,17 @@ func file_data_proto_init() {
 	}
 	file_data_proto_msgTypes[1].OneofWrappers = []any{}
 	file_data_proto_msgTypes[14].OneofWrappers = []any{}
-	file_data_proto_msgTypes[24].OneofWrappers = []any{}
-	file_data_proto_msgTypes[29].OneofWrappers = []any{}
-	file_data_proto_msgTypes[49].OneofWrappers = []any{}
-	file_data_proto_msgTypes[61].OneofWrappers = []any{}
+	file_data_proto_msgTypes[25].OneofWrappers = []any{}
+	file_data_proto_msgTypes[30].OneofWrappers = []any{}
+	file_data_proto_msgTypes[50].OneofWrappers = []any{}
+	file_data_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   72,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

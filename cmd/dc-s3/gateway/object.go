@@ -139,7 +139,11 @@ func checkVersion(id *string) error {
 // stamp identifies a state of a file's content.
 func (f file) stamp(st unix.Stat_t) (string, error) {
 	version, err := f.xattr(versionXattr)
-	return fmt.Sprintf("%d %d %s", st.Size, st.Mtim.Nano(), version), err
+	return formatStamp(st.Size, st.Mtim.Nano(), string(version)), err
+}
+
+func formatStamp(size, mtime int64, version string) string {
+	return fmt.Sprintf("%d %d %s", size, mtime, version)
 }
 
 // unchanged tells whether the content is still that of the stamp.

@@ -36,15 +36,21 @@ func (s *store) PutObject(ctx context.Context, in s3response.PutObjectInput) (s3
 		}
 		// The length of a form includes what follows its file.
 		b := body{content, *in.ContentLength, !r.http.IsPost(), checksumOf(&in, in.ChecksumAlgorithm)}
-		o, err := r.put(*in.Key, func(o *object) error {
-			o.properties = given
-			return b.copyTo(o, &o.record)
-		})
+		rec := record{properties: given}
+		if b.exact && b.length <= maxCreatedBytes {
+			err = r.putSmall(*in.Key, b, &rec)
+		} else {
+			_, err = r.put(*in.Key, func(o *object) error {
+				err := b.copyTo(o, &rec)
+				o.record = rec
+				return err
+			})
+		}
 		if err != nil {
 			return out, err
 		}
-		out.ETag, out.ChecksumType = o.ETag, o.Checksum.Type
-		return withChecksum(out, o.Checksum), nil
+		out.ETag, out.ChecksumType = rec.ETag, rec.Checksum.Type
+		return withChecksum(out, rec.Checksum), nil
 	})
 }
 

@@ -36,6 +36,8 @@ type store struct {
 	listings listingCache
 	records  recordCache
 
+	noCreateUntil              atomic.Int64 // in Unix seconds; see createPause
+	replacing                  atomic.Bool  // the last small object had a key that existed
 	noTmpfile                  atomic.Bool
 	progressEvery, hashTimeout time.Duration
 }

@@ -115,6 +115,14 @@ type Make struct {
 	Nameless, Linkable bool
 	// Claim is what the maker would like to claim of the file, if that is new; Open must be set.
 	Claim Claim
+	// Fill is what a new regular file has from the start. It needs format 0.13, which the caller must check.
+	Fill *Fill
+}
+
+// A Fill is the content of a small file, with an extended attribute if XattrName is set. A Mtime of 0 is the present.
+type Fill struct {
+	Data, XattrName, XattrValue []byte
+	Mtime                       int64
 }
 
 // A SetAttr is a chmod, chown, utimes or truncate; nil fields are left alone.

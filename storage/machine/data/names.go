@@ -12,6 +12,9 @@ import (
 
 func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 	const op = "create"
+	if err := checkFill(op, c); err != nil {
+		return nil, err
+	}
 	if c.Nameless && o.version >= 2 {
 		return o.makeNameless(c)
 	}
@@ -45,6 +48,7 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 		in.Nlink = dirLinks
 		dir.Nlink++
 	}
+	o.fill(in, c.Fill)
 	o.enter(dir, c.Name, in)
 	o.changes.created(dir, c.Name, in)
 	o.touch(dir)
