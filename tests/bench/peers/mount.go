@@ -8,8 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -110,6 +112,16 @@ func throughMounts(ctx context.Context, b *bench) (err error) {
 	return nil
 }
 
+// keepInUse looks at dir on each mount until ctx ends. The leases on a directory grow during its first second of use,
+// and would otherwise begin again in each round.
+func keepInUse(ctx context.Context, mounts []string, dir string) {
+	for sleep(ctx, 100*time.Millisecond) == nil {
+		for _, mount := range mounts {
+			_, _ = os.Stat(filepath.Join(mount, dir)) // the load reports any error
+		}
+	}
+}
+
 // fill creates the rows of a load on all targets.
 func (t mountTargets) fill(ctx context.Context, load mountLoad) error {
 	for _, mount := range slices.Concat(t.ours, t.null) {
@@ -117,12 +129,23 @@ func (t mountTargets) fill(ctx context.Context, load mountLoad) error {
 			return err
 		}
 	}
+	mounts := slices.Concat(t.null, t.ours[:1])
+	if load.rows > 0 { // a mount creates the files of one directory one at a time
+		var lines []byte
+		for n := load.rows - 1; n >= 0; n-- { // in key order they would be packed, unlike rows that were put
+			lines = fmt.Appendf(lines, "%s\t%s\n", filepath.Base(path(n)), mountValue)
+		}
+		if err := os.WriteFile(filepath.Join(t.ours[0], load.tree, dir, ".dc/load"), lines, 0); err != nil {
+			return err
+		}
+		mounts = t.null
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(64)
 	for n := range max(load.rows, len(t.etcd)) {
 		group.Go(func() error {
 			err := putKey(t.etcd[0], ctx, path(n))
-			for _, mount := range append([]string{t.ours[n%len(t.ours)]}, t.null...) {
+			for _, mount := range mounts {
 				if err == nil {
 					err = putFile(filepath.Join(mount, load.tree, path(n)))
 				}
@@ -135,6 +158,14 @@ func (t mountTargets) fill(ctx context.Context, load mountLoad) error {
 
 func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTargets) error {
 	if err := t.fill(ctx, load); err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	var using sync.WaitGroup
+	defer using.Wait()
+	defer stop()
+	using.Go(func() { keepInUse(ctx, t.ours, filepath.Join(load.tree, dir)) })
+	if err := sleep(ctx, 1500*time.Millisecond); err != nil {
 		return err
 	}
 	var next atomic.Int64
