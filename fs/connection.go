@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/internal/mounts"
-	"missingos/srv/dc"
 )
 
 // From linux/fuse.h.
@@ -35,26 +34,6 @@ const (
 	cloneDevice = 0x8004e500 // FUSE_DEV_IOC_CLONE
 )
 
-const headerBytes = 4096 // more than any request or answer has beside its data
-
-// buffers hold the largest request or answer; smaller ones the most common.
-var buffers = [...]struct {
-	size int
-	pool sync.Pool
-}{{size: 2 * headerBytes}, {size: 128*dc.KiB + headerBytes}, {size: maxWriteBytes + headerBytes}}
-
-func borrow(size int) (b []byte, giveBack func()) {
-	i := 0
-	for i < len(buffers)-1 && buffers[i].size < size {
-		i++
-	}
-	p, ok := buffers[i].pool.Get().(*[]byte)
-	if !ok {
-		p = new(make([]byte, buffers[i].size))
-	}
-	return *p, func() { buffers[i].pool.Put(p) }
-}
-
 // A connection serves a FUSE device that somebody else keeps open. Unlike a fuse.Server it can go on where another has
 // stopped.
 type connection struct {
@@ -72,6 +51,11 @@ type connection struct {
 	files  atomic.Int64  // that are open
 	ended  chan struct{} // closed when the kernel has ended the connection
 	end    func()
+
+	spares      atomic.Int32  // goroutines that wait for wakeSpare
+	wakeSpare   chan struct{} // makes one of them a reader
+	sparesEnded chan struct{} // closed by endSpares
+	endSpares   func()
 
 	mu      sync.Mutex
 	readers int
@@ -108,6 +92,8 @@ func connect(device int, saved *savedService, server *fuse.ProtocolServer, block
 		ended: make(chan struct{}), pending: map[uint64]pendingRequest{}, parked: map[uint64]*parkedRequest{},
 	}
 	c.end = sync.OnceFunc(func() { close(c.ended) })
+	c.wakeSpare, c.sparesEnded = make(chan struct{}), make(chan struct{})
+	c.endSpares = sync.OnceFunc(func() { close(c.sparesEnded) })
 	if blocks {
 		c.maxReaders = min(max(runtime.GOMAXPROCS(0), 2), 16) + 1
 	}
@@ -144,7 +130,10 @@ func (c *connection) connected() (is bool) {
 	return is
 }
 
-func (c *connection) close() { _ = c.device.Close() } // nothing is buffered
+func (c *connection) close() {
+	c.endSpares()
+	_ = c.device.Close() // nothing is buffered
+}
 
 // invalidate is fuse.Server.InodeNotify, which a ProtocolServer cannot send.
 func (c *connection) invalidate(node uint64, off, length int64) fuse.Status {
@@ -173,47 +162,6 @@ func (c *connection) interrupt(unique uint64) bool {
 	request := fuse.InterruptIn{InHeader: fuse.InHeader{Opcode: opInterrupt}, Unique: unique}
 	n, _ := c.server.HandleRequest([][]byte{bytesOf(&request)}, [][]byte{make([]byte, 256)})
 	return n == 0
-}
-
-// serve takes requests and answers them, for as long as there are not enough other readers. The last reader starts
-// another before it answers.
-func (c *connection) serve() {
-	for c.beginRead() {
-		request, giveBack := c.receive()
-		if request != nil && c.first != nil {
-			c.first(headerOf(request).Opcode != opInit)
-			c.first = nil
-		}
-		wanted, last := c.endRead(request)
-		if request == nil {
-			return
-		}
-		if last {
-			c.served.Go(c.serve)
-		}
-		if wanted {
-			c.answer(request)
-		}
-		giveBack()
-	}
-}
-
-func (c *connection) beginRead() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.paused || c.readers == c.maxReaders {
-		return false
-	}
-	c.readers++
-	return true
-}
-
-// endRead tells whether the request is to be served, and whether no other reader is left.
-func (c *connection) endRead(request []byte) (wanted, last bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.readers--
-	return request != nil && c.admitLocked(headerOf(request)), c.readers == 0
 }
 
 // admitLocked notes a request as pending, unless it only interrupts a parked one.
@@ -251,8 +199,9 @@ func (c *connection) answer(request []byte) {
 	case opIoctl:
 		size += int((*fuse.IoctlIn)(unsafe.Pointer(h)).OutSize)
 	}
-	answer, giveBack := borrow(size)
-	defer giveBack()
+	buf := borrow(size)
+	defer buf.giveBack()
+	answer := buf.bytes
 	out := (*fuse.OutHeader)(unsafe.Pointer(&answer[0]))
 	n, st := c.server.HandleRequest([][]byte{request}, [][]byte{answer})
 	if st != fuse.OK {
@@ -278,43 +227,10 @@ func (c *connection) answer(request []byte) {
 	delete(c.pending, h.Unique)
 }
 
-// receive gives nil when the connection has ended, or is paused.
-func (c *connection) receive() (request []byte, giveBack func()) {
-	read := func(fd uintptr) (done bool) {
-		buf, giveBuf := borrow(maxWriteBytes + headerBytes)
-		n, err := readRequest(int(fd), buf)
-		if n > 32*headerBytes { // not worth a copy, which only keeps waiting requests from holding large buffers
-			request, giveBack = buf[:n], giveBuf
-			return true
-		}
-		defer giveBuf()
-		if n > 0 {
-			request, giveBack = borrow(n)
-			request = request[:copy(request, buf[:n])]
-		} else if err != unix.EAGAIN {
-			c.end()
-		}
-		return err != unix.EAGAIN
-	}
-	if c.blocks { // Read would let in one reader at a time
-		_ = c.raw.Control(func(fd uintptr) { read(fd) })
-	} else {
-		_ = c.raw.Read(read)
-	}
-	return request, giveBack
-}
-
-func readRequest(device int, buf []byte) (n int, err error) {
-	for {
-		if n, err = unix.Read(device, buf); err != unix.EINTR && err != unix.ENOENT {
-			return n, err
-		}
-	}
-}
-
 // stop takes no more requests, and interrupts those that block.
 func (c *connection) stop() {
 	c.pause()
+	c.endSpares()
 	done := make(chan struct{})
 	go func() {
 		c.served.Wait()

@@ -99,11 +99,11 @@ func (m *Mounted) attach(server *fuse.ProtocolServer) error {
 		return dc.Errorf(dc.Unavailable, "mount", path, "%w", fusecheck.Explain(path, err))
 	}
 	d.Connection, _ = mounts.ConnectionAt(path)
-	buf, giveBack := borrow(maxWriteBytes + headerBytes)
-	defer giveBack()
-	n, err := readRequest(d.FD, buf)
+	buf := borrow(maxWriteBytes + headerBytes)
+	defer buf.giveBack()
+	n, err := readRequest(d.FD, buf.bytes)
 	if err == nil {
-		d.Request = bytes.Clone(buf[:n])
+		d.Request = bytes.Clone(buf.bytes[:n])
 		d.Answer = negotiate(server, d.Request)
 		_, err = unix.Write(d.FD, d.Answer)
 	}
