@@ -1,11 +1,13 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/lease/holder"
 )
 
 type (
@@ -39,6 +41,7 @@ type leaseRequest struct {
 	c      *Client
 	wire   *dcpb.ShortLeaseRequest
 	reader convoyKey
+	lookup bool
 	asked  time.Time
 	ends   *endBatch // that travel with it
 }
@@ -48,9 +51,12 @@ func (c *Client) askShortLease(reader convoyKey) (r leaseRequest) {
 	if !reader.shortLease {
 		return r
 	}
-	reader.values = false
-	wire := &dcpb.ShortLeaseRequest{Client: c.window.client, Seq: c.window.upcoming()}
-	return leaseRequest{c: c, wire: wire, reader: reader, asked: time.Now(), ends: c.ends.take(reader.group, nil)}
+	r = leaseRequest{c: c, reader: reader, lookup: !reader.values, asked: time.Now()}
+	r.reader.values, r.ends = false, c.ends.take(reader.group, nil)
+	r.wire = &dcpb.ShortLeaseRequest{
+		Client: c.window.client, Seq: c.window.upcoming(), LengthNs: int64(c.shortLeases.Needed()),
+	}
+	return r
 }
 
 // keep stores an answer if it came with a lease and is small.
@@ -58,7 +64,9 @@ func (r *leaseRequest) keep(name string, a shortAnswer) {
 	if r.wire != nil && (a.row.GetShortLease() || a.file.GetShortLease()) &&
 		len(a.row.GetValue())+len(a.file.GetFile().GetValue()) <= dc.SmallValueBytes {
 		a.reader = r.reader
-		r.c.shortLeases.Keep(r.reader.table, name, a, r.wire.Seq, r.asked)
+		length := cmp.Or(time.Duration(a.row.GetShortLeaseNs()), dc.ShortLease)
+		terms := holder.Terms{Seq: r.wire.Seq, Asked: r.asked, Length: length, Lookup: r.lookup}
+		r.c.shortLeases.Keep(r.reader.table, name, a, terms)
 	}
 }
 
@@ -67,7 +75,7 @@ func (c *Client) shortLeased(reader convoyKey, name string) (a shortAnswer, ok b
 	if !reader.shortLease {
 		return a, false
 	}
-	a, ok = c.shortLeases.Find(reader.group, reader.table, name)
+	a, ok = c.shortLeases.Find(reader.group, reader.table, name, !reader.values)
 	lacksValue := reader.values && a.row.GetRow().GetSize()+a.file.GetFile().GetSize() > dc.SmallValueBytes
 	reader.values = false
 	return a, ok && a.reader == reader && !lacksValue

@@ -129,6 +129,8 @@ const (
 
 	// ShortLease is for how long after a lookup the leader keeps other nodes from changing a row or lock file.
 	ShortLease = 5 * time.Millisecond
+	// LongestShortLease is the most that a lease on a row lasts instead, for a node whose mount is under load.
+	LongestShortLease = 50 * time.Millisecond
 	// MaxShortLeases is how many such answers a node keeps.
 	MaxShortLeases = 1024
 	// SmallValueBytes is the size up to which a value is fetched together with its attributes.

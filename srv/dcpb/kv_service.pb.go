@@ -1016,10 +1016,11 @@ type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`                           // of Gets
-	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                   // this may be part of a replacement: ask again with wait
-	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`                      // for a directory that nobody made: of the nearest above it; absent: the table
-	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // granted; a value of up to dc.SmallValueBytes is then included
+	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`                                   // of Gets
+	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                           // this may be part of a replacement: ask again with wait
+	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`                              // for a directory that nobody made: of the nearest above it; absent: the table
+	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`         // granted; a value of up to dc.SmallValueBytes is then included
+	ShortLeaseNs  int64                  `protobuf:"varint,7,opt,name=short_lease_ns,json=shortLeaseNs,proto3" json:"short_lease_ns,omitempty"` // its length; 0: dc.ShortLease
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1094,6 +1095,13 @@ func (x *KVGetReply) GetShortLease() bool {
 		return x.ShortLease
 	}
 	return false
+}
+
+func (x *KVGetReply) GetShortLeaseNs() int64 {
+	if x != nil {
+		return x.ShortLeaseNs
+	}
+	return 0
 }
 
 type KVListRequest struct {
@@ -3756,7 +3764,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
 	"\vshort_lease\x18\b \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
 	"shortLease\x12)\n" +
-	"\x04ends\x18\t \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xd5\x01\n" +
+	"\x04ends\x18\t \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xfb\x01\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
@@ -3767,7 +3775,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"unfinished\x124\n" +
 	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\x12\x1f\n" +
 	"\vshort_lease\x18\x06 \x01(\bR\n" +
-	"shortLease\"\xf6\x01\n" +
+	"shortLease\x12$\n" +
+	"\x0eshort_lease_ns\x18\a \x01(\x03R\fshortLeaseNs\"\xf6\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +

@@ -29,6 +29,7 @@ type ShortLeaseRequest struct {
 	// The mutations of this client from number seq on need not wait: it gives up the leases before it sends them.
 	Client        uint64 `protobuf:"fixed64,1,opt,name=client,proto3" json:"client,omitempty"`
 	Seq           uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	LengthNs      int64  `protobuf:"varint,3,opt,name=length_ns,json=lengthNs,proto3" json:"length_ns,omitempty"` // what a node under load would like instead of dc.ShortLease
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -73,6 +74,13 @@ func (x *ShortLeaseRequest) GetClient() uint64 {
 func (x *ShortLeaseRequest) GetSeq() uint64 {
 	if x != nil {
 		return x.Seq
+	}
+	return 0
+}
+
+func (x *ShortLeaseRequest) GetLengthNs() int64 {
+	if x != nil {
+		return x.LengthNs
 	}
 	return 0
 }
@@ -142,10 +150,11 @@ var File_value_proto protoreflect.FileDescriptor
 
 const file_value_proto_rawDesc = "" +
 	"\n" +
-	"\vvalue.proto\x12\x05dc.v1\"=\n" +
+	"\vvalue.proto\x12\x05dc.v1\"Z\n" +
 	"\x11ShortLeaseRequest\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\x06R\x06client\x12\x10\n" +
-	"\x03seq\x18\x02 \x01(\x04R\x03seq\"Z\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x1b\n" +
+	"\tlength_ns\x18\x03 \x01(\x03R\blengthNs\"Z\n" +
 	"\x0eReplacementEnd\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12 \n" +

@@ -104,7 +104,7 @@ func (s *Service) Kind() replica.Kind {
 		Load:       s.load,
 		CacheBytes: cacheBytes,
 		WriteAfter: replica.WriteSoon,
-		LeadAfter:  shortlease.LeadAfter,
+		LeadAfter:  shortlease.LeadAfterLong,
 		Register: func(r grpc.ServiceRegistrar) {
 			dcpb.RegisterKVServer(r, s)
 			dcpb.RegisterKVLeasesServer(r, leaseService{kv: s})

@@ -43,8 +43,15 @@ func (s *Service) grantShort(
 		return
 	}
 	t := s.leaders.Of(dc.GroupID(r.GetHeader().GetGroup()))
+	if t == nil {
+		return
+	}
 	leased := shortlease.Key{Table: r.GetTable(), Name: string(key), Expires: row.ExpiresMs != 0}
-	reply.ShortLease = t != nil && t.shortLeases.Grant(t.r.Group(), r.GetShortLease(), leased, asked)
+	if s.cfg.Format013.Check() != nil { // a successor that runs 0.12 would not wait for a longer lease
+		reply.ShortLease = t.shortLeases.Grant(t.r.Group(), r.GetShortLease(), leased, asked)
+	} else if length := t.shortLeases.GrantLong(t.r.Group(), r.GetShortLease(), leased, asked); length > 0 {
+		reply.ShortLease, reply.ShortLeaseNs = true, int64(length)
+	}
 	if reply.ShortLease && len(row.Value) <= dc.SmallValueBytes {
 		reply.Value = row.Value
 	}

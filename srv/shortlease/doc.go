@@ -2,7 +2,8 @@
 //
 // Opening and reading a row or lock file takes several system calls, and each must see every change that has returned
 // before it. With a short lease, the leader promises not to propose a change of the value for dc.ShortLease, so the
-// answer to the lookup serves them all. A short lease is never renewed or revoked, and costs no message.
+// answer to the lookup serves them all. A short lease is never renewed or revoked, and costs no message. A node that is
+// too busy to serve those calls in time asks for a longer one.
 //
 // A [Table] has the short leases, and [Dirs] the longer ones on directories. Both are expiring leases of
 // srv/internal/lease, and decide here only how long they last and when none are granted. A group with a Table must set

@@ -49,12 +49,14 @@ func (n *node) Invoke(ctx context.Context, method string, in, out any, _ ...grpc
 }
 
 // start returns two nodes of a cluster in which the row and the lock file called name have the value "old".
-func start(t *testing.T, gate dc.Gate) (a, b *node) {
+func start(t *testing.T, gate dc.Gate) (a, b *node) { return startWith(t, gate, gate) }
+
+func startWith(t *testing.T, gate, format013 dc.Gate) (a, b *node) {
 	local, leader := rpc.NewLocal(), &struct{ *replica.Memory }{}
 	describe := func(context.Context, string, uint64) (string, dc.Perm, dc.GroupID, error) {
 		return table.Name, table.Perm(), kvGroup, nil
 	}
-	rows := kv.New(kv.Config{Replicas: leader, Format012: gate, Describe: describe}).Kind()
+	rows := kv.New(kv.Config{Replicas: leader, Format012: gate, Format013: format013, Describe: describe}).Kind()
 	files := lock.New(lock.Config{Format012: gate}).Kind()
 	rows.Register(local)
 	files.Register(local)

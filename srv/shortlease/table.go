@@ -13,6 +13,10 @@ import (
 // at most a twentieth of the time.
 const backoff = 20
 
+// calmFor is for how long after a change has waited no lease exceeds dc.ShortLease. Changes thus wait for longer ones
+// during at most a hundredth of the time, and not at all where readers and writers keep meeting.
+const calmFor = 100 * dc.LongestShortLease
+
 // A Key names a value. As the key of a change it also covers all below it.
 type Key = lease.Key
 
@@ -28,20 +32,39 @@ type group struct {
 	// of their proposal, so the success of a later one settles it.
 	unknown time.Time
 
+	waited         time.Time // when a change last had to wait for a lease
 	confirmedUntil time.Time // see Table.View
 }
 
 // Grant leases a value that was read in a linearizable view, unless it may have changed since or be about to. asked is
 // a moment between the arrival of the request and the start of the view.
 func (t *Table) Grant(id dc.GroupID, r *dcpb.ShortLeaseRequest, key Key, asked time.Time) bool {
+	return t.grant(id, r, key, asked, dc.ShortLease) > 0
+}
+
+// GrantLong is [Table.Grant] for as long as r asks, within limits. It returns the length, or 0. Every replica of the
+// group must have [LeadAfterLong].
+func (t *Table) GrantLong(id dc.GroupID, r *dcpb.ShortLeaseRequest, key Key, asked time.Time) time.Duration {
+	return t.grant(id, r, key, asked, min(max(time.Duration(r.LengthNs), dc.ShortLease), dc.LongestShortLease))
+}
+
+func (t *Table) grant(
+	id dc.GroupID, r *dcpb.ShortLeaseRequest, key Key, asked time.Time, length time.Duration,
+) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	g, to := t.groupLocked(id), dc.RequestID{Client: r.Client, Seq: r.Seq}
-	return !asked.IsZero() && g.unknown.IsZero() && g.Grant(key, to, asked, asked.Add(dc.ShortLease))
+	if asked.Before(g.waited.Add(calmFor)) {
+		length = dc.ShortLease
+	}
+	if time.Since(asked) >= length || !g.unknown.IsZero() || !g.Grant(key, to, asked, asked.Add(length)) {
+		return 0
+	}
+	return length
 }
 
-// Change waits, for at most dc.ShortLease, until the request by may change keys. The caller then proposes its command,
-// and calls done with the error of that.
+// Change waits, for at most the length of a lease, until the request by may change keys. The caller then proposes its
+// command, and calls done with the error of that.
 func (t *Table) Change(id dc.GroupID, by dc.RequestID, keys []Key) (done func(error)) {
 	g, c := t.begin(id, by, keys)
 	return func(err error) {
@@ -71,7 +94,8 @@ func (t *Table) begin(id dc.GroupID, by dc.RequestID, keys []Key) (*group, *leas
 	c := g.Begin(by, keys)
 	wait := c.Free.Sub(c.Began)
 	if wait > 0 {
-		g.Pause(c.Began.Add(backoff * wait))
+		g.waited = c.Began
+		g.Pause(c.Began.Add(backoff * min(wait, dc.ShortLease)))
 	}
 	t.mu.Unlock()
 	time.Sleep(wait)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/leaseclock"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -84,6 +85,41 @@ func TestWhenNothingIsGranted(t *testing.T) {
 		time.Sleep(backoff * dc.ShortLease)
 		expect("after the backoff", tick(), true)
 	})
+}
+
+func TestLongLeasesStopWhereWritersWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var table Table
+		expect := func(when string, age, want time.Duration) {
+			t.Helper()
+			greedy := &dcpb.ShortLeaseRequest{Client: holder.Client, Seq: holder.Seq, LengthNs: int64(time.Hour)}
+			if got := table.GrantLong(1, greedy, row, time.Now().Add(-age)); got != want {
+				t.Errorf("%s: granted %s, want %s", when, got, want)
+			}
+		}
+		expect("at first", 0, dc.LongestShortLease)
+		began := time.Now()
+		table.Change(1, other, []Key{row})(nil)
+		if waited := time.Since(began); waited != dc.LongestShortLease {
+			t.Errorf("the writer waited %s", waited)
+		}
+		time.Sleep(backoff * dc.ShortLease)
+		expect("after the backoff", 0, dc.ShortLease)
+		time.Sleep(calmFor)
+		expect("once it is calm", 0, dc.LongestShortLease)
+
+		table.Change(1, dc.RequestID{Client: holder.Client, Seq: holder.Seq}, []Key{row})(nil)
+		const later = dc.LongestShortLease * 3 / 4
+		time.Sleep(later)
+		expect("to a slow read that overlaps a change", later+1, 0)
+		expect("to one that began after it", later-1, dc.LongestShortLease)
+	})
+}
+
+func TestASuccessorOutlastsTheLastLongLease(t *testing.T) {
+	if last := confirmedFor + dc.LongestShortLease; leaseclock.Usable(LeadAfterLong) < last {
+		t.Errorf("a successor waits %s, and a lease can end after %s", LeadAfterLong, last)
+	}
 }
 
 // A slowLeader takes a millisecond to hear from a majority, or that it has none.

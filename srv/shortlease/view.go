@@ -13,6 +13,9 @@ import (
 // LeadAfter is the replica.Kind.LeadAfter that [Table.View] needs.
 const LeadAfter = 20 * time.Millisecond
 
+// LeadAfterLong is what [Table.GrantLong] needs instead. It is longer by as much as the leases, and the clocks' margin.
+const LeadAfterLong = LeadAfter + (dc.LongestShortLease-dc.ShortLease)*6/5
+
 // confirmedFor leaves room for a successor whose clock runs faster, and for a lease granted at the last moment.
 var confirmedFor = leaseclock.Usable(LeadAfter) - dc.ShortLease
 

@@ -13,6 +13,9 @@ import (
 // maxDepth is how many components the name under an expiring lease can have. A grant takes time for each.
 const maxDepth = 16
 
+// maxReadAge is how long after its view began a value can still be leased, and so for how long changes are remembered.
+const maxReadAge = dc.LongestShortLease
+
 // Anybody is the holder of an expiring lease that no request gives up.
 var Anybody = dc.RequestID{Seq: math.MaxUint64}
 
@@ -21,7 +24,7 @@ type Expiring struct {
 	longest   time.Duration
 	inherited time.Time     // until then, leases of an earlier leader may be valid
 	leases    map[Key]grant // under the key of each change that covers them
-	changes   []*Change     // under way, or ended within dc.ShortLease: few enough to be searched one by one
+	changes   []*Change     // under way, or ended within maxReadAge: few enough to be searched one by one
 	underWay  int
 	resume    time.Time // nothing that was read before is leased
 
@@ -68,7 +71,7 @@ func (e *Expiring) Grant(key Key, to dc.RequestID, read, until time.Time) bool {
 	if read.IsZero() {
 		read = now.Add(time.Nanosecond) // after each change that has ended
 	}
-	if now.Sub(read) >= dc.ShortLease || read.Before(e.resume) || strings.Count(key.Name, "/") >= maxDepth {
+	if now.Sub(read) >= maxReadAge || read.Before(e.resume) || strings.Count(key.Name, "/") >= maxDepth {
 		return false
 	}
 	covers := func(k Key) bool { return k.Covers(key) }
@@ -136,7 +139,7 @@ func (e *Expiring) prune(now time.Time) {
 		e.leasesPruned = now
 		maps.DeleteFunc(e.leases, func(_ Key, g grant) bool { return later(g.until, g.others).Before(old) })
 	}
-	if old := now.Add(-dc.ShortLease); e.changesPruned.Before(old) {
+	if old := now.Add(-maxReadAge); e.changesPruned.Before(old) {
 		e.changesPruned = now
 		e.changes = slices.DeleteFunc(e.changes, func(c *Change) bool {
 			return !c.ended.IsZero() && c.ended.Before(old)
