@@ -25,4 +25,5 @@
 //   - files: /dc/data beside the disk, a null FUSE server whose answers the kernel keeps for a minute, GlusterFS with replica 3 and, if weed is in PATH,
 //     SeaweedFS with three copies (files.sh). Each cluster is mounted twice. The loads are in files_loads.go.
 //     /dc/data runs without and with write-back, and both have a ratio to each of the others.
+//   - warm: reads of files that were read just before, on the mount, with write-back and in a task (warm_loads.go).
 package main

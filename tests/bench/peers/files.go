@@ -47,7 +47,6 @@ var loads = []load{
 	{"sqlite", (*attempt).sqlite},
 	{"tar", (*attempt).tar},
 	{"git", (*attempt).git},
-	{"import", (*attempt).pythonImport},
 	{"build", (*attempt).build},
 }
 

@@ -193,26 +193,14 @@ func (t *attempt) tar() error {
 		t.sh("  fsync of the directory after it", `sync .`), t.sh("rm -rf of it", `rm -rf crypto`))
 }
 
+const (
+	cryptoRepository = crypto + `; [ -e $T/crypto ] || (cd $T; tar xf crypto.tar; cd crypto; git init -q; git add .
+		git -c user.name=a -c user.email=a@b commit -qm a; git gc -q)`
+	cloneCrypto = `git clone -q --no-local $T/crypto c`
+)
+
 func (t *attempt) git() error {
-	const repository = crypto + `; cd $T; [ -e crypto ] || { tar xf crypto.tar; cd crypto; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a; git gc -q; }`
-	return errors.Join(t.sh("", repository), t.sh("git clone of it", `git clone -q --no-local $T/crypto c`),
-		t.sh("", `sleep 1; git -C c status`), // the first reads again what is as new as the index
-		t.repeat("git status", `git -C c status`))
-}
-
-// repeat measures a script that only reads: after a pause, as a person would run it, and then in a loop.
-func (t *attempt) repeat(line, script string) error {
-	err := errors.Join(t.sh("", script+"; sleep 3"), t.sh(line+", after 3 s of rest", script))
-	for range 5 {
-		err = errors.Join(err, t.sh(line+", repeated", script))
-	}
-	return err
-}
-
-// pythonImport imports some 300 modules of pip, the one package that every venv has.
-func (t *attempt) pythonImport() error {
-	return errors.Join(t.sh("", `[ -e $T/venv ] || python3 -m venv $T/venv; cp -a $T/venv .`),
-		t.repeat("import from a venv", `venv/bin/python -I -c 'import pip._internal.commands.install'`))
+	return errors.Join(t.sh("", cryptoRepository), t.sh("git clone of it", cloneCrypto))
 }
 
 // build compiles a program and the part of the standard library that it needs, with cache and temporary files on the filesystem.

@@ -28,7 +28,7 @@ type bench struct {
 	match  string // of the lines of topics to measure
 	tmp    string
 	sites  string   // of databases, with commas between
-	scale  int      // of databases
+	scale  int      // of databases and warm
 	stores [2]store // dcd, etcd
 }
 
@@ -46,6 +46,9 @@ func run() (err error) {
 	if kind := os.Getenv(nullKindVariable); kind != "" {
 		return serveNull(nullKind(kind), os.Args[1])
 	}
+	if load := os.Getenv(warmLoadVariable); load != "" {
+		return runWarmLoad(load, os.Args[1:])
+	}
 	b := &bench{}
 	var bin, only, args, counts, profile string
 	flag.DurationVar(&b.time, "time", 1500*time.Millisecond, "how long one round of a measurement takes")
@@ -60,7 +63,8 @@ func run() (err error) {
 	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; "+
 		"of files, databases and mount, these loads, with commas between")
 	flag.StringVar(&b.sites, "sites", "member,worker,GlusterFS", "of databases, what to compare with the disk")
-	flag.IntVar(&b.scale, "scale", 4, "of databases, pgbench's scale (15 MiB each) and the overwritten file's (4 MiB each)")
+	flag.IntVar(&b.scale, "scale", 4, "of databases, pgbench's scale (15 MiB each) and the overwritten file's "+
+		"(4 MiB each); of warm, the large file's (64 MiB each) and the small files' (500 each)")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -147,6 +151,7 @@ var sections = []section{
 	{"txn-groups", txnsOverGroups},
 	{"jobs", jobs},
 	{"files", files},
+	{"warm", warm},
 	{"databases", databases},
 	{"s3", objects},
 	{"topics", topics},
