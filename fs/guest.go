@@ -88,7 +88,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if task != nil && g.Adopted {
 		tree = &deadHandles{RawFileSystem: tree, dispatch: d, below: m.firstHandle, used: task.LoseDescriptor}
 	}
-	if g.RootID != 0 {
+	if tree = withDropNames(tree, d.data); g.RootID != 0 {
 		tree = &idMap{tree, g.RootID}
 	}
 	options := mountOptions(m.cfg, m.log)

@@ -120,7 +120,8 @@ func Mount(cfg Config) (*Mounted, error) {
 	files := synth.NewServer(door, newRoot(cfg, door))
 	tree := &dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: m.dog, rootTTL: rootTTL}
 	tied := newHostTies(cfg.Data)
-	traced := newTracer(&tieCalls{tree, files, tied.hold, tied.release}, cfg.Spans, door, files)
+	calls := &tieCalls{withDropNames(tree, cfg.Data), files, tied.hold, tied.release}
+	traced := newTracer(calls, cfg.Spans, door, files)
 	server := fuse.NewProtocolServer(traced, mountOptions(cfg, log))
 	inherited := cfg.Earlier != nil && m.takeOver(*cfg.Earlier, server)
 	if !inherited {

@@ -15,6 +15,11 @@ import (
 func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	*out = fuse.AttrOut{}
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
+	if f.pages.is(in.Pid) {
+		a, st := f.statDropped(cancel, &in.InHeader, ino)
+		fillAttr(&out.Attr, &a)
+		return st
+	}
 	if keeps {
 		f.kernel.Heard(&in.InHeader)
 		f.checkAbsent(cancel, &in.InHeader)
@@ -35,7 +40,9 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	fillAttr(&out.Attr, &a)
 	switch {
 	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
-		out.SetTimeout(f.kernel.PromiseAttr(in.Pid, a, func(ino file.Ino) bool { return in.Opcode != opLookup && f.still(ino) }))
+		still := f.stillAt(a)
+		cacheable := func(ino file.Ino) bool { return in.Opcode != opLookup && still(ino) }
+		out.SetTimeout(f.kernel.PromiseAttr(in.Pid, a, cacheable))
 	case in.Opcode == opLookup:
 		f.recent.put(in.Pid, a)
 	default:
@@ -49,6 +56,13 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 	if fh := in.Fh(); fh != 0 && f.isStale(ino, fh) {
 		_, st := f.opened(&in.InHeader, in.NodeId, fh)
 		return file.Attr{}, st
+	}
+	if fh := in.Fh(); fh&cachedBit != 0 {
+		h, st := f.opened(&in.InHeader, in.NodeId, fh)
+		if h == nil {
+			return file.Attr{}, st
+		}
+		return f.statOpen(cancel, in, h)
 	}
 	n := f.open(ino)
 	if n == nil {
@@ -68,6 +82,9 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 	if err == nil && n != nil {
 		a, err = n.settled(ctx, a)
 	}
+	if err == nil {
+		err = f.beforeAttributes(ctx, n)
+	}
 	return a, f.status(ctx, err)
 }
 
@@ -84,8 +101,14 @@ func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a 
 	if err == nil {
 		a, err = h.inode.settled(ctx, a)
 	}
-	if err == nil && !h.direct && !f.guest {
-		h.inode.beforeCachedRead(ctx)
+	switch {
+	case err != nil:
+	case h.pages != nil:
+		err = h.pages.beforeRead(ctx, in.Pid)
+	default:
+		if err = f.beforeAttributes(ctx, h.inode); err == nil && !h.direct && !f.guest {
+			h.inode.beforeCachedRead(ctx)
+		}
 	}
 	return a, f.status(ctx, err)
 }
@@ -126,6 +149,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
 			return f.status(ctx, err)
 		}
+		n.admitWriter(ctx, f)
 	}
 	var next *inode
 	if set.Mtime != nil { // it goes with the commit of the file's own writes
@@ -154,9 +178,12 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	}
 	if n != nil && set.Size != nil {
 		n.twins.zeroed(f, *set.Size, file.MaxFileBytes)
-		n.truncatedPages(f, a.Version)
+		n.truncatedPages(f, a)
+		a = f.saw(a)
+		n.updateOthers(ctx, f) // this kernel writes no page back before it has the answer
+	} else {
+		a = f.changed(ctx, a)
 	}
-	a = f.saw(a)
 	*out = fuse.AttrOut{}
 	fillAttr(&out.Attr, &a)
 	return fuse.OK

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -43,7 +44,7 @@ type Claims interface {
 type inodeClaims struct {
 	inUse    atomic.Uint32 // a file.Claim: what users and paging need
 	claiming atomic.Int32  // calls that wait for file.ClaimBuffer, or have just been granted it
-	paging   atomic.Bool   // the kernel of the node's own mount has read pages of the file
+	paging   atomic.Bool   // a kernel that follows changes has pages of the file
 	mappable atomic.Bool   // it has been opened for reading and writing, which a shared writable mapping needs
 	shared   atomic.Bool   // another node has asked to write to it
 	catching atomic.Int32  // drops of pages under way that follow another node's change
@@ -76,7 +77,7 @@ func (f *FS) claimsFor(flags uint32) file.Claim {
 		return file.ClaimExec
 	case flags&unix.O_ACCMODE == unix.O_RDONLY:
 		return 0
-	case f.guest: // its kernel cannot be made to drop pages
+	case f.guest && f.fence.IsZero(): // its writes bypass the pages
 		return file.ClaimWrite
 	}
 	return file.ClaimWrite | file.ClaimCache
@@ -92,6 +93,9 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	n.use(h, false)
 	if err := n.busyHere(ctx, h.view, h.claims); err != nil {
 		return err
+	}
+	if h.writable {
+		n.admitWriter(ctx, h.writesThrough())
 	}
 	var err error
 	switch modes, buffer, ok := n.claimed(); {
@@ -118,12 +122,27 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	return nil
 }
 
+// writesThrough gives the connection whose pages have the handle's writes, or nil.
+func (h *handle) writesThrough() *FS {
+	if h.view == nil || h.view.guest && h.pages == nil {
+		return nil
+	}
+	return h.view
+}
+
 // use notes a handle that needs claims, and whether it has them; unuse notes its end.
 func (n *inode) use(h *handle, granted bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.users == nil {
 		n.users = map[*handle]bool{}
+	}
+	_, known := n.users[h]
+	// An inherited handle may have other writers beside it that are not known yet.
+	if !known && h.flags&unix.O_ACCMODE == unix.O_RDWR && h.writesThrough() != nil && !h.isInherited() {
+		p := n.pagesInLocked(h.view)
+		others := n.neededLocked(func(o *handle) bool { return o.writesThrough() != h.view })
+		p.withoutTwins = p.withoutTwins || others&file.ClaimWrite == 0
 	}
 	n.users[h] = granted
 	n.inUse.Or(uint32(h.claims))
@@ -236,7 +255,7 @@ func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func
 			return time.Since(timeOf(mtime)) > writePause || !n.dirtySince(0)
 		})
 		if n.mappable.Load() {
-			n.withKernel(ctx, n.dropPages)
+			n.withKernel(ctx, n.dropAllPages)
 		}
 		_ = n.handOver(ctx) // the second flush tries again
 	}
@@ -257,7 +276,6 @@ func (n *inode) behind() bool {
 
 // followChange has the kernel take in another node's change: it learns the size, and drops its pages.
 func (n *inode) followChange(ctx context.Context) {
-	n.shared.Store(true)
 	later := n.claiming.Load() == 0 // else the change was published because a write of this node comes after it
 	n.withKernel(ctx, func(ctx context.Context) error {
 		if later {
@@ -267,7 +285,14 @@ func (n *inode) followChange(ctx context.Context) {
 		if err := n.refresh(ctx); err != nil {
 			return err
 		}
-		return n.catchUp(ctx)
+		var err error
+		for _, p := range n.allPages() {
+			if state, _ := p.present(); !p.have(fileState{version: state.version}, 0) {
+				n.shared.Store(true)
+			}
+			err = cmp.Or(err, p.catchUp(ctx))
+		}
+		return err
 	})
 }
 

@@ -59,7 +59,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	case err == nil && n == 0:
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
 	}
-	if err == nil && to.sync {
+	if to.inode.afterChange(ctx, f); err == nil && to.sync {
 		err = to.fsync(ctx, cancel, &in.InHeader)
 	}
 	return uint32(n), f.status(ctx, err)
@@ -123,6 +123,6 @@ func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Cl
 		return 0, err
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	defer n.wroteAroundPages()
+	defer n.wroteAroundPages(nil)
 	return int64(m), n.write(ctx, who, to, false, c.ToOff, buf[:m])
 }

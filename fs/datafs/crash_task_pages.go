@@ -87,14 +87,23 @@ func (t *task) readsPages(ino file.Ino, version uint64) error {
 
 // madeVersion follows a change by the task alone, which its pages do not lack.
 func (t *task) madeVersion(ino file.Ino, version uint64) {
+	t.advancePaged(ino, version, func(behind int32) bool { return behind == 1 })
+}
+
+// pagesHave notes that the task's pages lack nothing of a version.
+func (t *task) pagesHave(ino file.Ino, version uint64) {
+	t.advancePaged(ino, version, func(behind int32) bool { return behind > 0 })
+}
+
+func (t *task) advancePaged(ino file.Ino, version uint64, applies func(behind int32) bool) {
 	if t == nil {
 		return
 	}
 	p := &t.losses.pages
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if f := p.files[ino][t.attempt]; f != nil && f.version+1 == uint32(version) {
-		f.version++
+	if f := p.files[ino][t.attempt]; f != nil && applies(int32(uint32(version)-f.version)) {
+		f.version = uint32(version)
 		_ = t.markPagedLocked(ino, f) // a version that is too low only causes needless doubt
 	}
 }

@@ -53,8 +53,7 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by, root: c.Attr.Ino == file.Root}
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	who, _ := dc.PrincipalOf(ctx)
-	checked := f.restricted(who) || who.Via != nil && who.Via.Login != 0 // at each READDIR
-	if !checked {
+	if !f.checkedAtEachRead(who) {
 		d.listing, d.positions.names = f.kernel.OpenListing(c.Attr)
 	}
 	if d.listing != nil {

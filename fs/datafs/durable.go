@@ -73,6 +73,7 @@ func (b *buffer) takeWholePages(later *buffer) {
 func (n *inode) trackCommit(before file.Revision, a file.Attr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.advancePagesLocked(before.Version, a.Version)
 	if before.Version != 0 && n.tracked.SameBytes(before) {
 		n.tracked = a.Revision()
 	}

@@ -107,7 +107,6 @@ func newScribe(t *testing.T) *scribe {
 	t.Cleanup(f.blocks.close)
 	t.Cleanup(f.done.Wait)
 	n := &inode{fs: f, turn: make(chan struct{}, 1)}
-	n.stirring.Do(func() {}) // there is no kernel
 	return &scribe{t: t, s: s, n: n}
 }
 

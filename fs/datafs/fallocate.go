@@ -52,6 +52,7 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 			return f.status(ctx, err)
 		}
 		n.twins.zeroed(f, off, end)
+		n.afterChange(ctx, f)
 	}
 	if fills {
 		err = n.fillHoles(ctx, off, end, in.Mode&keep != 0)
@@ -108,6 +109,9 @@ func (n *inode) commitNow(ctx context.Context, change func(file.Attr) file.Commi
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if len(c.Pieces) > 0 {
+		n.bypassedLocked(nil)
+	}
 	n.newsLocked(&c, attr)
 	return nil
 }

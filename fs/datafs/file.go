@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -27,6 +28,7 @@ type handle struct {
 	appends  bool // it was opened with O_APPEND
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
+	pages    *connectionPages         // nil unless it is a cached one
 	opener   uint32                   // the thread that opened it
 	by       *opener                  // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
@@ -39,6 +41,8 @@ type handle struct {
 	task        *task      // nil outside tasks; see awaitTasks
 	attempt     attemptID  // of that task
 	mappable    marks.Slot // see losses.markMappable
+
+	droppedAt atomic.Pointer[time.Time] // when its open was answered, if that dropped the pages
 
 	handleCrash
 }
@@ -108,9 +112,9 @@ func access(flags uint32) uint32 {
 	return fuse.R_OK | fuse.W_OK
 }
 
-// Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file unless that is known to be right, and goes on to cache what it reads, checking
-// attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up. So do handles that only read: the kernel
-// raises the size of a file that has grown before it drops the last page, and who reads that page just then finds zeros. A read is one request either way.
+// Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file unless that is known to be right.
+// Appending handles bypass its cache, since it cannot know where appended data ends up. So do those that only read,
+// and those of tasks, unless they are cached ones (cached.go).
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	if f.pages.is(in.Pid) {
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
@@ -132,10 +136,11 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if h.writable && !f.guest && h.inode.behind() { // another node has published for this open
 		h.inode.followChange(ctx)
 	}
-	f.kernel.Opened(c.Attr)
-	if !(f.guest && h.writable) && f.kernel.KeepsPages(c.Attr, f.still) {
-		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
+	if h.pages != nil {
+		c.Attr = h.prepareCached(ctx)
 	}
+	f.kernel.Opened(c.Attr)
+	h.keepPages(c.Attr, out)
 	return fuse.OK
 }
 
@@ -209,6 +214,9 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 	f.last++
 	out.Fh = f.last<<1 | handleBits(flags)
 	f.mu.Unlock()
+	if f.mayCache(by, flags, c.Attr) {
+		out.Fh |= cachedBit
+	}
 	h := f.newHandle(out.Fh, by, flags, c)
 	if h.bypasses() {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
@@ -218,7 +226,8 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 
 // bypasses tells whether the handle is opened with FOPEN_DIRECT_IO.
 func (h *handle) bypasses() bool {
-	return h.appends || h.flags&fmodeExec == 0 && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
+	cached := h.number&cachedBit != 0 || h.flags&fmodeExec != 0
+	return h.appends || !cached && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
 }
 
 func (f *FS) newHandle(number uint64, by *opener, flags uint32, c *file.Content) *handle {
@@ -249,6 +258,9 @@ func (f *FS) addHandle(h *handle) {
 	if mappable {
 		h.mappable = f.losses.markMappable(n.ino, h.attempt)
 	}
+	if h.number&cachedBit != 0 {
+		n.addCached(h, h.isInherited())
+	}
 	if f.guest && h.writable {
 		n.bypassed.Store(true)
 	}
@@ -278,7 +290,7 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
 		return f.status(ctx, err)
 	}
-	fillEntry(&out.EntryOut, f.saw(a))
+	fillEntry(&out.EntryOut, f.changed(ctx, a))
 	return fuse.OK
 }
 
@@ -336,143 +348,6 @@ func (f *FS) handle(fh uint64) *handle {
 	return f.handles[fh]
 }
 
-// Read implements fuse.RawFileSystem.
-func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
-	if h == nil {
-		return nil, st
-	}
-	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
-	defer stop()
-	if err != nil {
-		return nil, f.status(ctx, err)
-	}
-	if _, err := h.guard(ctx); err != nil {
-		return nil, f.status(ctx, err)
-	}
-	if err := h.checkRead(); err != nil {
-		return nil, f.status(ctx, err)
-	}
-	// Only reads that bypass the kernel's cache name their lock owner. Nobody can change a program that is running.
-	paging := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.claims != file.ClaimExec
-	races := false
-	if paging && !f.guest {
-		h.record(recordedPages)
-		h.inode.pagedBy.Store(h.by)
-		h.inode.claimPages(ctx)
-		races = h.inode.missed.readingPages(pageUse{in.Pid, int64(in.Offset), int64(in.Offset) + int64(in.Size)})
-	}
-	if h.direct || in.Flags&unix.O_DIRECT != 0 {
-		if err := h.inode.refresh(ctx); err != nil {
-			return nil, f.status(ctx, err)
-		}
-	}
-	if paging && f.guest && h.inode.mappable.Load() {
-		if err := h.task.readsPages(h.inode.ino, h.inode.attr().Version); err != nil {
-			f.cfg.Log.Warn("cannot record that a task has mapped a file", "inode", in.NodeId, "err", err)
-		}
-	}
-	n, err := h.inode.read(ctx, int64(in.Offset), buf[:min(len(buf), int(in.Size))])
-	if err != nil {
-		return nil, f.status(ctx, err)
-	}
-	if paging {
-		h.inode.gavePages(f, int64(in.Offset), buf[:n], races)
-	}
-	return fuse.ReadResultData(buf[:n]), fuse.OK
-}
-
-// Write implements fuse.RawFileSystem.
-func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	if in.WriteFlags&fuse.WRITE_CACHE == 0 {
-		written, st := f.write(cancel, in, data)
-		if int(written) < len(data) && !f.guest && in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 {
-			if n := f.open(file.Ino(in.NodeId)); n != nil {
-				n.wroteAroundPages() // the kernel may keep the refused bytes in its pages, for other handles to read
-			}
-		}
-		return written, st
-	}
-	// These stores were acknowledged long ago, and the kernel sends them only once.
-	ino, by := file.Ino(in.NodeId), f.task.Load().id()
-	slot, _ := f.losses.table.Load().Put(0, by.mark(markDirty, uint64(ino)))
-	defer f.losses.table.Load().Remove(slot)
-	n, st := f.write(cancel, in, data)
-	if int(n) < len(data) {
-		f.losePages(ino, by)
-	}
-	return n, st
-}
-
-func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
-	if h == nil {
-		return 0, st
-	}
-	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
-	defer stop()
-	if err != nil {
-		return 0, f.status(ctx, err)
-	}
-	if in.Offset > file.MaxFileBytes || in.Offset+uint64(len(data)) > file.MaxFileBytes {
-		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
-	}
-	room, length, err := h.inode.reserveWrite(ctx, in, int64(len(data)))
-	if err != nil {
-		return 0, f.status(ctx, err)
-	}
-	defer room.release()
-	data = data[:length]
-	if err := h.write(ctx, in, data); err != nil {
-		return 0, f.status(ctx, err)
-	}
-	if h.sync || in.Flags&unix.O_DSYNC != 0 {
-		if err := h.fsync(ctx, cancel, &in.InHeader); err != nil {
-			return 0, f.status(ctx, err)
-		}
-	}
-	return uint32(len(data)), fuse.OK
-}
-
-// write takes the data of a request, and notes what it means for the kernel's pages.
-func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error {
-	who, _ := dc.PrincipalOf(ctx)
-	n, off, mapped := h.inode, int64(in.Offset), in.WriteFlags&fuse.WRITE_CACHE != 0
-	cached := in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 // only writes that bypass the cache name their lock owner
-	var conflict error                                // of some mapped page; the others are written
-	take := func() error {
-		var sums []sumChange
-		// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
-		err := n.writeFrom(ctx, who, h, !mapped && in.Flags&unix.O_APPEND != 0, off, func() (p []byte, err error) {
-			if mapped {
-				p, conflict, err = n.mergePages(ctx, h.view, off, data)
-				return p, err
-			}
-			if cached {
-				sums = n.sumsAfter(ctx, h.view, off, data)
-			}
-			return data, n.dropPrivileges(ctx, in.WriteFlags&fuse.WRITE_KILL_SUIDGID == 0)
-		})
-		if err == nil {
-			n.twins.changeSums(sums)
-		}
-		return err
-	}
-	if cached && !mapped && !h.view.guest {
-		return n.writeThroughPages(ctx, h.view, in.Pid, off, data, take)
-	}
-	if err := take(); err != nil {
-		return err
-	}
-	if cached {
-		n.wrotePages(h.view, off, data, mapped)
-	}
-	if !cached || h.view.guest {
-		n.wroteAroundPages()
-	}
-	return conflict
-}
-
 // Flush implements fuse.RawFileSystem: a descriptor is closed, and what was written becomes visible on every node.
 func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if in.Fh&writeBit == 0 && f.isStale(file.Ino(in.NodeId), in.Fh) {
@@ -483,6 +358,9 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		return st
 	}
 	f.recent.drop(in.Pid)
+	if at := h.droppedAt.Swap(nil); at != nil {
+		f.kernel.DroppedPages(h.inode.ino, *at)
+	}
 	if !h.writable && !h.inode.locked.Load() {
 		return fuse.OK
 	}
@@ -491,6 +369,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	var err error
 	if h.writable {
 		err = h.told(ctx, h.inode.flush(ctx))
+		h.inode.updateOthers(ctx, f)
 	}
 	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))
 }
@@ -504,6 +383,7 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
+	defer h.inode.updateOthers(ctx, f)
 	return f.status(ctx, h.fsync(ctx, cancel, &in.InHeader))
 }
 
@@ -534,7 +414,9 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
 	}
 	_, _ = h.checkLocks(ctx) // a loss that nobody has heard of is not left for who opens the file next
-	n.unuse(h)
+	if n.unuse(h); h.pages != nil {
+		n.removeCached(h)
+	}
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

@@ -230,7 +230,8 @@ func (f Files) write(ctx context.Context, name string, p []byte, off int64, appe
 		if err := h.inode.write(ctx, who, h, appending, off, p); err != nil {
 			return err
 		}
-		h.inode.wroteAroundPages()
+		h.inode.wroteAroundPages(nil)
+		defer h.inode.afterChange(ctx, nil)
 		return h.told(ctx, then(h.inode))
 	})
 }

@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -64,6 +65,7 @@ type FS struct {
 	guest    bool
 	keeps    atomic.Bool // its kernel is made promises
 	kernel   *kernelcache.Cache
+	pages    pageDropper
 
 	snapshots *snapshotFS
 
@@ -79,6 +81,7 @@ type FS struct {
 	// Set before the first request.
 	attached, takenOver bool // the latter if an earlier daemon has served the connection
 	stale               map[file.Ino]staleFile
+	unknownReaders      bool // a cached handle may be open that is known only from its next request on
 
 	binding atomic.Pointer[chan struct{}] // see awaitTasks
 }
@@ -98,7 +101,7 @@ type shared struct {
 	losses     *losses
 	hostTasks  atomic.Pointer[HostTasks]
 	twinStore  twinStore
-	pages      pageDropper
+	own        *FS // the node's own mount
 	walker     pathWalker
 	recent     recentLookups
 	kernels    kernelcache.Set
@@ -146,7 +149,10 @@ func New(cfg Config) *FS {
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
-	f.started = time.Now()
+	f.own, f.started = f, time.Now()
+	if cfg.Path != "" {
+		f.pages.root = filepath.Dir(cfg.Path)
+	}
 	cfg.Service.SetKeeper(&f.kernels)
 	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
@@ -155,7 +161,8 @@ func New(cfg Config) *FS {
 	f.startWriteback(ctx)
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
-	f.startThread(ctx, &f.pages.mountThread)
+	f.pages.life = ctx
+	f.pages.start.Do(func() { f.startThread(ctx, &f.pages.mountThread) })
 	if moves, ok := cfg.Service.(Moves); ok {
 		f.startThread(ctx, &f.walker.mountThread)
 		f.done.Go(func() { f.followMoves(ctx, moves) })
@@ -332,13 +339,6 @@ func (f *FS) open(ino file.Ino) *inode {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.inodes[ino]
-}
-
-// still tells that ino changes only in ways that leases tell of: nobody writes or locks it here. Nor must a stale
-// handle read it from the kernel's cache.
-func (f *FS) still(ino file.Ino) bool {
-	n := f.open(ino)
-	return (n == nil || !n.stirred.Load()) && f.stale[ino].Below == 0
 }
 
 // saw corrects an attribute just heard by what this node knows better, and lets the inode's state know.

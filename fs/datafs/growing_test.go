@@ -2,7 +2,6 @@ package datafs_test
 
 import (
 	"bytes"
-	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -13,9 +12,7 @@ import (
 
 // The kernel raises a file's size before it drops the cached last page: a reader of that page would find zeros up to the new size.
 func TestReadersOfAGrowingFileSeeNoZeros(t *testing.T) {
-	var major, minor int
-	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	if _, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor); major*1000+minor < 6006 {
+	if !kernelFrom(6, 6) {
 		t.Skip("before Linux 6.6 readers go through the kernel's cache")
 	}
 	a, b := two(t)

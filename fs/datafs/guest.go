@@ -19,10 +19,15 @@ const (
 	flagsBit = 1 << 62 // the following bits are valid; 0.12 did not set them
 	readBit  = 1 << 61
 	syncBit  = 1 << 60
+
+	cachedBit = 1 << 59 // also of a handle that only reads: it is a cached one
 )
 
 // sequenceOf gives the part of a handle's number that grows with each open.
-func sequenceOf(fh uint64) uint64 { return (fh &^ (flagsBit | readBit | syncBit)) >> 1 }
+func sequenceOf(fh uint64) uint64 { return (fh &^ (flagsBit | readBit | syncBit | cachedBit)) >> 1 }
+
+// isInherited tells whether an earlier daemon has given the handle out.
+func (h *handle) isInherited() bool { return sequenceOf(h.number) <= h.view.first }
 
 func handleBits(flags uint32) uint64 {
 	if flags&unix.O_ACCMODE == unix.O_RDONLY {
@@ -56,12 +61,21 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 }
 
 // Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
-// of its own (see Attach), whose pages the descriptors of files bypass. left is what leave gave in an earlier daemon.
+// of its own (see Attach), whose pages only cached handles use. left is what leave gave in an earlier daemon.
 // leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door, true)
-	g.inherited, g.of = left, f.losses
+	g.of = f.losses
+	g.inherit(left)
 	return g, g.leave
+}
+
+// inherit takes the flags of the handles that an earlier daemon has closed.
+func (f *FS) inherit(flags map[uint64]uint32) {
+	f.inherited = flags
+	for fh := range flags {
+		f.unknownReaders = f.unknownReaders || fh&cachedBit != 0
+	}
 }
 
 func (s *shared) view(door *synth.Door, guest bool) *FS {
@@ -78,6 +92,7 @@ func (s *shared) view(door *synth.Door, guest bool) *FS {
 func (f *FS) leave() map[uint64]uint32 {
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
+	f.pages.close()
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(f.cfg.Node)), dc.OpTimeout)
 	defer cancel()
 	left := map[uint64]uint32{}
@@ -90,6 +105,8 @@ func (f *FS) leave() map[uint64]uint32 {
 			safe = false
 		} else if h.writable && h.condition() == f.fence {
 			_ = h.inode.sync(ctx) // if that fails, the next fsync goes through the whole file
+			left[fh] = h.flags
+		} else if !h.writable && h.pages != nil {
 			left[fh] = h.flags
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
@@ -167,16 +184,23 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 		return h, nil
 	}
 	delete(f.inherited, fh)
-	if !f.guest && flags&unix.O_ACCMODE == unix.O_RDWR { // there was no room for its record
+	if !f.guest && (flags&unix.O_ACCMODE == unix.O_RDWR || fh&cachedBit != 0) { // there was no room for its record
 		n := f.acquire(&c)
 		defer f.release(n)
 		n.inheritPages(0)
-	} else {
+	} else if fh&cachedBit == 0 {
 		flags |= unix.O_DIRECT
 	}
 	h := f.newHandle(fh, by, flags, &c)
+	if h.pages != nil {
+		h.usesPages(ctx)
+		f.blocks.background(h.inode.followChange)
+	}
 	if h.claims != 0 {
 		h.inode.use(h, true) // tendClaims gets them back
+	}
+	if h.writable {
+		h.inode.admitWriter(ctx, h.writesThrough())
 	}
 	return h, nil
 }

@@ -39,22 +39,20 @@ type inode struct {
 
 	readers readers
 	twins   twins
-	missed  missedWrites
 
-	dropTurn chan struct{} // holds a token while catchUp drops pages
-	taking   sync.Mutex    // held from the preparation of a write until it is buffered
+	taking sync.Mutex // held from the preparation of a write until it is buffered
 
+	connectionPages // of the node's own mount
 	inodeClaims
 	inodeWriters
 	inodeRestart
+	inodeActivity
 
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
-	bypassed  atomic.Bool   // a task has opened it for writing, of which the pages of the node's own mount know nothing
-	stirred   atomic.Bool   // see stir
-	tree      atomic.Uint64 // see Writeback.ExpectWrite
-	stirring  sync.Once
+	bypassed  atomic.Bool           // a task has opened it for writing, unknown to the pages of the node's mount
+	tree      atomic.Uint64         // see Writeback.ExpectWrite
 	locked    atomic.Bool           // a lock has been asked for
 	locking   chan struct{}         // holds a token while somebody uses owners
 	owners    map[file.Lock]*handle // through which each owner (see allOf) locked last
@@ -87,9 +85,9 @@ type inode struct {
 	copies             copyChecks
 	quotas             inodeQuotas
 	nameless           bool
-	paged              uint64 // the version of which the kernel's pages are sure to have every change
-	losses             int    // how often its locks were lost
-	forfeit            bool   // what is not published was written before the last of those
+	connections        []*connectionPages // copied on change; see allPages
+	losses             int                // how often its locks were lost
+	forfeit            bool               // what is not published was written before the last of those
 }
 
 // acquire gives the state of ino with one more reference. c is what its open answered.
@@ -102,7 +100,9 @@ func (f *FS) acquire(c *file.Content) *inode {
 		f.mu.Lock()
 	}
 	if n == nil {
-		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), dropTurn: make(chan struct{}, 1)}
+		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
+		n.file, n.view, n.dropTurn = n, f.own, make(chan struct{}, 1)
+		n.connections = []*connectionPages{&n.connectionPages}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
 		n.loading = make(chan struct{}, 1)
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
@@ -145,19 +145,12 @@ func (f *FS) release(n *inode) (last bool) {
 	return true
 }
 
-// stir comes before a write or a lock: from then on, while the file is open here, the kernel asks for its attributes each time.
-func (n *inode) stir() {
-	n.stirring.Do(func() {
-		n.stirred.Store(true)
-		n.fs.kernels.Stir(n.ino)
-	})
-}
-
 // dropLocked gives up what is not published. The caller has the turn.
 func (n *inode) dropLocked(cause error) {
 	n.noteDropLocked(cause)
 	n.dirty, n.flushing, n.tail, n.flushingTail = buffer{}, buffer{}, nil, nil
 	n.forfeit = false
+	n.bypassedLocked(nil)
 	n.accountLocked()
 }
 
@@ -169,6 +162,7 @@ func (n *inode) learn(c *file.Content) {
 		return
 	}
 	n.noteMoveLocked(c.Attr)
+	n.noteCompactionLocked(c.Attr)
 	n.last, n.content, n.pageEnd = c.Attr, c, c.To
 	if c.From == 0 && c.To >= c.Attr.Size || c.From > 0 && c.Few {
 		n.pageEnd = 0
@@ -187,6 +181,7 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 		a = n.last // an answer that was overtaken by a commit of ours
 	} else {
 		n.noteMoveLocked(a)
+		n.noteCompactionLocked(a)
 		n.last = a
 	}
 	if a.Version == n.order.baseAttr.Version { // the same bytes; a later compaction is recognized by this ctime
@@ -304,134 +299,6 @@ func (n *inode) told(f dc.Fence, err error) error {
 		return lost
 	}
 	return err
-}
-
-// write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
-func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
-	return n.writeFrom(ctx, who, h, appending, off, func() ([]byte, error) { return p, nil })
-}
-
-// writeFrom is write for bytes that depend on the file's state. Nobody else writes to the file between the last call of
-// prepare and the write of what it gave.
-func (n *inode) writeFrom(
-	ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, prepare func() ([]byte, error),
-) error {
-	n.stir()
-	fence, waited := h.condition(), false
-	for {
-		guarded, err := h.guard(ctx)
-		if err != nil {
-			return err
-		}
-		if _, err := h.task.Lease(); err != nil {
-			return err
-		}
-		if err := n.expectWrite(guarded, fence); err != nil {
-			return err
-		}
-		if err := n.takeLost(fence); err != nil {
-			return err
-		}
-		taken := false
-		err = n.underClaim(ctx, func(buffer uint64) error {
-			n.taking.Lock()
-			defer n.taking.Unlock()
-			p, err := prepare()
-			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, appending, off, p))
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		if taken {
-			break
-		}
-		if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // whose data is gone is told by takeLost
-			return err
-		}
-	}
-	if n.fs.dirtyBytes.Load() > maxDirty || n.unmarked() {
-		return n.flush(ctx)
-	}
-	return nil
-}
-
-// makeRoom is for a write that was not taken. At first it only waits for the flush under way: a writer that publishes by itself fills no buffer meanwhile.
-func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
-	if err := n.begin(ctx); err != nil {
-		return err
-	}
-	defer n.end()
-	if !*waited {
-		*waited = true
-		return nil
-	}
-	return n.publish(ctx)
-}
-
-// take buffers p, or says no: something must be published first, h has become stale, or the grant buffer is over.
-func (n *inode) take(
-	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, appending bool, off int64, p []byte,
-) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if now, ok := n.mayBufferLocked(); !ok || now != buffer || n.lost[fence] != nil {
-		return false
-	}
-	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
-		return false
-	}
-	if !n.joinsLocked(who, h) {
-		return false
-	}
-	if appending {
-		if !n.dirty.empty() || !n.flushing.empty() || len(n.tail) > 0 && len(n.tail)+len(p) > maxTail {
-			return false
-		}
-		n.tail = append(n.tail, p...)
-	} else {
-		if len(n.tail) > 0 || len(n.flushingTail) > 0 {
-			return false
-		}
-		blocks := n.dirty.bytes / dc.MaxBlockBytes
-		if n.dirty.write(off, p); n.dirty.bytes/dc.MaxBlockBytes > blocks {
-			n.sendEarlyLocked()
-		}
-	}
-	now := time.Now()
-	if n.counted == 0 {
-		n.since = now
-		n.order.baseAttr, n.order.baseContent = n.last, n.content
-	}
-	n.mtime, n.writer, n.writtenBy, n.fence = now.UnixNano(), who, h.by, fence
-	if h.view != nil { // the daemon's own writes are acknowledged only when they are published
-		n.markLocked(h.task)
-	}
-	n.accountLocked()
-	if n.dirty.bytes >= flushFrom {
-		n.flushBehind()
-	}
-	return true
-}
-
-// flushBehind starts publishing in the background unless somebody is at it.
-func (n *inode) flushBehind() {
-	select {
-	case n.turn <- struct{}{}:
-	default:
-		return
-	}
-	n.fs.done.Go(func() {
-		defer n.end()
-		ctx := dc.WithPrincipal(context.Background(), dc.System(n.fs.cfg.Node))
-		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		defer cancel()
-		n.streaming = true
-		defer func() { n.streaming = false }()
-		if err := n.publish(ctx); err != nil {
-			n.fs.cfg.Log.Warn("written data could not be published yet", "inode", uint64(n.ino), "err", err)
-		}
-	})
 }
 
 // setAttr publishes what was written and then changes attributes.

@@ -19,6 +19,7 @@ func (f *FS) Attach(settings *fuse.InitIn, notify kernelcache.Notifier, inherite
 		f.records.Clear()
 		f.losses.loseMount()
 	}
+	f.unknownReaders = f.unknownReaders || f.guest && crashed
 	f.kernels.Add(f.kernel)
 	if f.kernel.Attach(settings, notify, f.started, inherited, crashed) {
 		f.keeps.Store(true)

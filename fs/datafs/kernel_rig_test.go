@@ -54,6 +54,11 @@ func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.Di
 	return c.FS.ReadDir(cancel, in, out)
 }
 
+func (c countedFS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	c.requests.Add(1)
+	return c.FS.Read(cancel, in, buf)
+}
+
 // A countedNode is a mount of node 1 that can serve tasks. Its connections share one count.
 type countedNode struct {
 	*fs.Mounted
@@ -122,7 +127,7 @@ func (n *countedNode) guest(t *testing.T, g *synth.Guest) *taskMount {
 	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0), guest: g}
 	dir, options := t.TempDir(), "rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,fd="
 	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
-	m.data = dir + "/data"
+	m.data, g.Root = dir+"/data", dir
 	m.serve(t, n, nil)
 	t.Cleanup(func() {
 		check(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))

@@ -44,11 +44,17 @@ func (s *asked) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, no
 	return s.Service.ReadBlock(ctx, ino, id, nodes, off, dst)
 }
 
+// kernelFrom tells whether Linux has at least a version.
+func kernelFrom(major, minor int) bool {
+	var hasMajor, hasMinor int
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	_, _ = fmt.Sscanf(string(release), "%d.%d", &hasMajor, &hasMinor)
+	return hasMajor*1000+hasMinor >= major*1000+minor
+}
+
 func needKernelCache(t *testing.T) {
 	t.Helper()
-	var major, minor int
-	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	if _, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor); major*1000+minor < 5010 {
+	if !kernelFrom(5, 10) {
 		t.Skip("before Linux 5.10 the kernel is promised nothing")
 	}
 }
@@ -169,7 +175,7 @@ func TestPagesAreKeptUntilTheFileChanges(t *testing.T) {
 	s := &asked{Service: c.Client(1)}
 	a, b := mountOf(t, s, 1), mount(t, c, 2)
 	read := func() string {
-		f, err := os.OpenFile(a+"/f", os.O_RDWR, 0) // descriptors that only read bypass the pages
+		f, err := os.OpenFile(a+"/f", os.O_RDWR, 0)
 		check(t, err)
 		defer f.Close()
 		return content(int(f.Fd()))

@@ -93,8 +93,8 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	}
 	l, n := lockOf(in), h.inode
 	h.locker.Note(in)
-	n.stir()
 	n.locked.Store(true)
+	n.stir()
 	n.locking <- struct{}{}
 	n.owners[n.allOf(l.Owner, l.Flock)] = h
 	<-n.locking
@@ -105,8 +105,8 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
-	if err == nil && !f.guest {
-		err = n.catchUp(ctx)
+	if p := n.pagesIn(f); err == nil && p != nil {
+		err = p.catchUp(ctx)
 	}
 	if err == nil {
 		_, err = h.guard(ctx)

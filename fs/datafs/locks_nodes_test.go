@@ -179,7 +179,8 @@ func TestTheThreadThatDropsPagesHasNoDescriptorOfFUSE(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	fd := open(t, b+"/f", unix.O_RDWR|unix.O_CREAT, 0o644)
-	wantErr(t, unix.Access(fmt.Sprintf("%s/.dc-pages-%d", b, stat(t, b+"/f").Ino), unix.F_OK), unix.ENOENT) // no other thread has its way to files
+	byNumber := fmt.Sprintf("%s/../.dc-pages-%d", b, stat(t, b+"/f").Ino)
+	wantErr(t, unix.Access(byNumber, unix.F_OK), unix.ENOENT) // no other thread has its way to files
 	write(t, a+"/f", "changed")
 	check(t, os.Remove(a+"/f")) // it needs no name
 	w.threads.Clear()

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -60,7 +61,7 @@ func (n *inode) gavePages(view *FS, off int64, p []byte, races bool) {
 		return
 	}
 	modes, _, _ := n.claimed()
-	wanted := races || n.shared.Load() || n.bypassed.Load() || modes&file.ClaimBuffer == 0
+	wanted := races || n.shared.Load() || !n.writesAlone(view) || modes&file.ClaimBuffer == 0
 	t := &n.twins
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,6 +73,27 @@ func (n *inode) gavePages(view *FS, off int64, p []byte, races bool) {
 		if t.noteSumLocked(pageKey{view, page}, part, wanted && tw == nil); tw != nil {
 			rest := tw.data[part.off-page:]
 			clear(rest[copy(rest, part.data):]) // the kernel does the same at the end of the file
+		}
+	}
+}
+
+// writesAlone tells that no other connection of this node has opened the file for writing.
+func (n *inode) writesAlone(view *FS) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	p := n.pagesInLocked(view)
+	return !view.guest && !n.bypassed.Load() || view.guest && p != nil && p.withoutTwins
+}
+
+// admitWriter comes before a connection changes the file. The others write back their pages that have no twins.
+func (n *inode) admitWriter(ctx context.Context, view *FS) {
+	for _, p := range n.allPages() {
+		n.mu.Lock()
+		drops := p.withoutTwins && p.view != view
+		p.withoutTwins = p.withoutTwins && !drops
+		n.mu.Unlock()
+		if drops {
+			n.withKernel(ctx, p.dropPages)
 		}
 	}
 }
@@ -111,7 +133,7 @@ func (n *inode) wrotePages(view *FS, off int64, p []byte, mapped bool) {
 	t := &n.twins
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	wanted := n.mappable.Load() && (n.shared.Load() || view.guest)
+	wanted := n.mappable.Load() && (n.shared.Load() || view.guest && !n.writesAlone(view))
 	if !wanted && t.emptyLocked() {
 		return
 	}
@@ -174,23 +196,34 @@ func (n *inode) forgetTwins(selected func(view *FS, filled uint64) bool) {
 	maps.DeleteFunc(t.sums, func(k pageKey, run *sumRun) bool { return selected(k.view, run.filled) })
 }
 
-// dropPages has the kernel of the node's own mount write back the file's dirty pages, and drop all of them.
-func (n *inode) dropPages(ctx context.Context) error {
+// dropAllPages is dropPages for all connections.
+func (n *inode) dropAllPages(ctx context.Context) (err error) {
+	for _, p := range n.allPages() {
+		err = cmp.Or(err, p.dropPages(ctx))
+	}
+	return err
+}
+
+// dropPages has the kernel write back the file's dirty pages, and drop all of them.
+func (p *connectionPages) dropPages(ctx context.Context) error {
+	n := p.file
 	if n.fs.suspended.Load() {
 		return dc.Errorf(dc.Unavailable, "", n.ino.String(), "the mount is left to the next daemon")
 	}
 	n.twins.mu.Lock()
 	fills := n.twins.fills
 	n.twins.mu.Unlock()
-	missed, _ := n.missed.counts()
-	if err := n.fs.pages.drop(ctx, n.fs.cfg.Path, n.ino); err != nil {
+	missed, _ := p.missed.counts()
+	if err := p.view.dropPagesOf(ctx, n.ino); err != nil {
 		return err
 	}
-	n.missed.covered(missed)
-	n.twins.mu.Lock()
-	n.twins.inherited = nil
-	n.twins.mu.Unlock()
-	n.forgetTwins(func(view *FS, filled uint64) bool { return !view.guest && filled <= fills })
+	p.missed.covered(missed)
+	if !p.view.guest {
+		n.twins.mu.Lock()
+		n.twins.inherited = nil
+		n.twins.mu.Unlock()
+	}
+	n.forgetTwins(func(view *FS, filled uint64) bool { return view == p.view && filled <= fills })
 	return nil
 }
 
@@ -234,7 +267,7 @@ func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) (
 		}
 	}
 	// Pages that are written back because another node has changed the file were dirty before that change.
-	older := !view.guest && n.catching.Load() > 0
+	older := n.pagesIn(view) != nil && n.catching.Load() > 0
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !view.guest {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 const (
@@ -16,7 +16,7 @@ const (
 	heldPageWait = 2 * time.Millisecond
 )
 
-// missedWrites counts writes of this node that the pages of its own mount may lack.
+// missedWrites counts writes of this node that the pages of a connection may lack.
 //
 // The kernel copies a write into a cached page and unlocks the page before it sends the request. If the page is dropped
 // and read again in between, it lacks the write. So do all pages after a write that bypasses them. The kernel's check
@@ -90,19 +90,20 @@ func (m *missedWrites) covered(count uint64) {
 	m.dropped = max(m.dropped, count)
 }
 
-// writeThroughPages has write take p, which the kernel has copied into its pages at off.
-func (n *inode) writeThroughPages(
-	ctx context.Context, view *FS, thread uint32, off int64, p []byte, write func() error,
+// writeThrough has write take data, which the kernel has copied into its pages at off.
+func (p *connectionPages) writeThrough(
+	ctx context.Context, thread uint32, off int64, data []byte, write func() error,
 ) error {
-	w := pageUse{thread, off, off + int64(len(p))}
-	if n.missed.beginWrite(w) { // without twins, a store to a page that lacks the write would undo it
-		n.makeTwins(ctx, view, w.from, w.to)
+	w := pageUse{thread, off, off + int64(len(data))}
+	p.filling()
+	if p.missed.beginWrite(w) { // without twins, a store to a page that lacks the write would undo it
+		p.file.makeTwins(ctx, p.view, w.from, w.to)
 	}
 	err := write()
-	if n.missed.endWrite() {
-		n.dropAfterRace(ctx, w)
+	if p.missed.endWrite() {
+		p.dropAfterRace(ctx, w)
 	} else if err == nil {
-		n.wrotePages(view, off, p, false)
+		p.file.wrotePages(p.view, off, data, false)
 	}
 	return err
 }
@@ -110,74 +111,87 @@ func (n *inode) writeThroughPages(
 // dropAfterRace drops the pages without waiting for a read, because mappings and splice(2) use them unchecked. Until it
 // has, a store of the bytes that w replaced looks like a page that lacks w, so the write waits for it. But the kernel
 // keeps a page locked for the write if it has only a part of that page, and then the drop waits for the write.
-func (n *inode) dropAfterRace(ctx context.Context, w pageUse) {
-	wait := dropWithin
-	if w.to%pageBytes != 0 || w.to-w.from < pageBytes {
-		wait = heldPageWait
-	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
+func (p *connectionPages) dropAfterRace(ctx context.Context, w pageUse) {
+	ctx, cancel := context.WithTimeout(ctx, w.waitsForDrop())
 	defer cancel()
-	n.withKernel(ctx, n.catchUp)
+	p.file.withKernel(ctx, p.catchUp)
 }
 
-// wroteAroundPages is called when reads show a write that bypassed the cache.
-func (n *inode) wroteAroundPages() {
-	if n.paging.Load() || n.mappable.Load() {
-		n.missed.mu.Lock()
-		n.missed.count++
-		n.missed.mu.Unlock()
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.recordPagesLocked()
+// waitsForDrop gives the longest time for which the write w may wait for a drop of pages.
+func (w pageUse) waitsForDrop() time.Duration {
+	if w.to%pageBytes != 0 || w.to-w.from < pageBytes {
+		return heldPageWait
+	}
+	return dropWithin
+}
+
+// wroteAroundPages is called when reads show a write that bypassed the pages of all connections but through.
+func (n *inode) wroteAroundPages(through *FS) {
+	for _, p := range n.allPages() {
+		if p.view != through && (n.paging.Load() || n.mappable.Load()) {
+			p.missed.mu.Lock()
+			p.missed.count++
+			p.missed.mu.Unlock()
+			n.mu.Lock()
+			p.around++
+			p.recordLocked()
+			n.mu.Unlock()
+		}
 	}
 }
 
 // truncatedPages is called when a connection has changed the file's size, which its kernel applies to its pages too.
-func (n *inode) truncatedPages(view *FS, version uint64) {
-	view.task.Load().madeVersion(n.ino, version)
+func (n *inode) truncatedPages(view *FS, a file.Attr) {
+	view.task.Load().madeVersion(n.ino, a.Version)
+	p := n.pagesIn(view)
+	p.notePageEnd(a.Size)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !view.guest && version == n.paged+1 && !n.bypassed.Load() {
-		n.paged++
-		n.recordPagesLocked()
+	if p != nil && a.Version == p.paged+1 && (view.guest || !n.bypassed.Load()) {
+		p.paged++
+		p.recordLocked()
 	}
 }
 
 // catchUp has the kernel drop its pages if they may lack a change by another node, or a write of this one. Callers
 // that wait at the same time share one drop.
-func (n *inode) catchUp(ctx context.Context) error {
-	n.mu.Lock()
-	version := n.last.Version
-	n.mu.Unlock()
-	missed, _ := n.missed.counts()
-	if n.pagesHave(version, missed) {
+func (p *connectionPages) catchUp(ctx context.Context) error {
+	state, missed := p.present()
+	if p.have(state, missed) {
 		return nil
 	}
 	select {
-	case n.dropTurn <- struct{}{}:
-		defer func() { <-n.dropTurn }()
+	case p.dropTurn <- struct{}{}:
+		defer func() { <-p.dropTurn }()
 	case <-ctx.Done():
-		return dc.Errorf(dc.Unavailable, "lock", n.ino.String(),
-			"the kernel has not dropped old pages of the file: %w", ctx.Err())
+		return dropError(p.file.ino, ctx.Err())
 	}
-	if n.pagesHave(version, missed) {
+	if p.have(state, missed) {
 		return nil
 	}
-	if err := n.dropPages(ctx); err != nil {
+	state, _ = p.present()
+	if err := p.dropAndResize(ctx); err != nil {
 		return err
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.paged = max(n.paged, version)
-	n.recordPagesLocked()
+	p.file.mu.Lock()
+	defer p.file.mu.Unlock()
+	p.paged, p.pagedAround = max(p.paged, state.version), state.around
+	p.recordLocked()
 	return nil
 }
 
-func (n *inode) pagesHave(version, missed uint64) bool {
-	_, dropped := n.missed.counts()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.paged >= version && dropped >= missed
+func (p *connectionPages) present() (_ fileState, missed uint64) {
+	missed, _ = p.missed.counts()
+	p.file.mu.Lock()
+	defer p.file.mu.Unlock()
+	return p.stateLocked(), missed
+}
+
+func (p *connectionPages) have(state fileState, missed uint64) bool {
+	_, dropped := p.missed.counts()
+	p.file.mu.Lock()
+	defer p.file.mu.Unlock()
+	return p.paged >= state.version && dropped >= missed && (p.pagedAround >= state.around || len(p.cached) == 0)
 }
 
 // beforeCachedRead is called when the kernel checks the attributes of an open file. It cannot wait long: lseek(2) holds

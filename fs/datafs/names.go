@@ -2,7 +2,6 @@ package datafs
 
 import (
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -26,20 +25,15 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.status(ctx, err)
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	var a file.Attr
-	if ino, ok := f.pages.wanted(h.Pid, name); ok {
-		a, err = f.cfg.Service.Stat(ctx, ino, 0)
-	} else {
-		if !f.restricted(who) { // the listing could be refused, and that audited
-			f.listAhead(ctx, file.Ino(h.NodeId), name)
-		}
-		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
+	if !f.restricted(who) { // the listing could be refused, and that audited
+		f.listAhead(ctx, file.Ino(h.NodeId), name)
 	}
+	a, err := f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
 		err = dc.Errorf(dc.NotOwner, "lookup", name, "the name is reserved for the output of jobs")
 	}
 	keeps := f.keeps.Load() && h.Opcode == opLookup // otherwise the answer does not go to the kernel
-	if keeps && err != nil && dc.KindOf(err) == dc.NotFound && !strings.HasPrefix(name, pagesName) {
+	if keeps && err != nil && dc.KindOf(err) == dc.NotFound {
 		out.SetEntryTimeout(f.kernel.PromiseAbsent(h.Pid, file.Ino(h.NodeId), name))
 	}
 	if err != nil {
@@ -50,13 +44,16 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	f.quotas.note(a)
 	n := f.open(a.Ino)
 	if n != nil {
-		if a, err = n.settled(ctx, a); err != nil {
+		if a, err = n.settled(ctx, a); err == nil {
+			err = f.beforeAttributes(ctx, n)
+		}
+		if err != nil {
 			return f.status(ctx, err)
 		}
 	}
 	fillEntry(out, a)
 	if keeps {
-		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.still)
+		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.stillAt(a))
 		out.SetEntryTimeout(ofName)
 		out.SetAttrTimeout(ofAttr)
 	} else if n == nil {
@@ -132,7 +129,7 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 		n.nameless = false
 		n.mu.Unlock()
 	}
-	fillEntry(out, f.saw(a))
+	fillEntry(out, f.changed(ctx, a))
 	return fuse.OK
 }
 

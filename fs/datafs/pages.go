@@ -7,9 +7,11 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/internal/selfcall"
@@ -22,7 +24,17 @@ import (
 // FUSE's notification for that would be plainer, and can make the daemon unkillable. Dropping waits, deaf to signals, for pages that are being read. If the daemon
 // is killed then, those reads end only when /dev/fuse is closed, and the waiting thread keeps it open. So it is done by a thread with a table of
 // descriptors of its own, which does not have /dev/fuse. That thread alone finds files by their numbers, under pagesName.
-type pageDropper struct{ mountThread }
+type pageDropper struct {
+	mountThread
+	root string // where the connection is mounted
+
+	start sync.Once
+	life  context.Context // nil if it was closed before its start
+	stop  context.CancelFunc
+
+	probe     sync.Once // see canDropPages
+	reachable bool
+}
 
 // A mountThread makes system calls on the daemon's own mount, one at a time, without holding /dev/fuse. With
 // Config.Shim it is a child process, which is started for the first call.
@@ -36,7 +48,7 @@ type mountThread struct {
 func (t *mountThread) is(thread uint32) bool { return thread != 0 && thread == t.thread.Load() }
 
 // CallsMount tells whether the daemon waits for a call of its own on this connection, which must then be served.
-func (f *FS) CallsMount() bool { return !f.guest && (f.pages.busy.Load() || f.walker.busy.Load()) }
+func (f *FS) CallsMount() bool { return f.pages.busy.Load() || !f.guest && f.walker.busy.Load() }
 
 type mountCall struct {
 	call selfcall.Call
@@ -160,22 +172,74 @@ func leaveDescriptors() error {
 	return err
 }
 
-// wanted gives the inode that a look-up is for, if it is the dropper's.
-func (p *pageDropper) wanted(thread uint32, name string) (file.Ino, bool) {
-	if !p.is(thread) {
-		return 0, false
+// LookupDropped answers a lookup in the connection's root, if the name is one that only the dropper finds.
+func (f *FS) LookupDropped(
+	cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut,
+) (_ fuse.Status, answered bool) {
+	number, answered := strings.CutPrefix(name, pagesName)
+	ino, err := strconv.ParseUint(number, 10, 64)
+	if !answered || err != nil || !f.pages.is(h.Pid) {
+		return fuse.ENOENT, answered
 	}
-	ino, err := strconv.ParseUint(strings.TrimPrefix(name, pagesName), 10, 64)
-	return file.Ino(ino), err == nil
+	a, st := f.statDropped(cancel, h, file.Ino(ino))
+	fillEntry(out, a)
+	return st, true
 }
 
-// drop blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel may wait for.
-func (p *pageDropper) drop(ctx context.Context, dataDir string, ino file.Ino) error {
-	name := strconv.AppendUint([]byte(pagesName), uint64(ino), 10)
-	err := p.open(ctx, selfcall.Call{Dir: []byte(dataDir), Name: name})
-	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
-	if err != nil && !errors.Is(err, unix.EACCES) {
-		return dc.Errorf(dc.Unavailable, "lock", ino.String(), "the kernel has not dropped old pages of the file: %w", err)
+// statDropped gives the attributes for a request of the dropper.
+func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino) (file.Attr, fuse.Status) {
+	ctx, stop := f.context(cancel, h, f.patience())
+	defer stop()
+	n := f.open(ino)
+	if n != nil {
+		ctx, _ = n.asUser(ctx)
 	}
-	return nil
+	a, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if err == nil && n != nil {
+		a, err = n.settled(ctx, a)
+		if p := n.pagesIn(f); p != nil && p.withholds() {
+			f.kernel.Discard(ino)
+			return a, f.status(ctx, err)
+		}
+	}
+	if err == nil {
+		f.kernel.Told(h.Pid, a)
+	}
+	return a, f.status(ctx, err)
+}
+
+// dropPagesOf blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel
+// may wait for.
+func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino) error {
+	p := &f.pages
+	p.start.Do(func() { // few tasks ever need it
+		p.life, p.stop = context.WithCancel(f.life)
+		f.startThread(p.life, &p.mountThread)
+	})
+	if p.life == nil {
+		return dropError(ino, errors.New("the connection is no longer served"))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(p.life, cancel)()
+	err := p.open(ctx, selfcall.Call{Dir: []byte(p.root), Name: strconv.AppendUint([]byte(pagesName), uint64(ino), 10)})
+	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
+	if errors.Is(err, unix.EACCES) && os.Geteuid() != 0 {
+		return nil
+	}
+	return dropError(ino, err)
+}
+
+// close ends the dropper of a task's connection.
+func (p *pageDropper) close() {
+	if p.start.Do(func() {}); p.stop != nil {
+		p.stop()
+	}
+}
+
+func dropError(ino file.Ino, cause error) error {
+	if cause == nil {
+		return nil
+	}
+	return dc.Errorf(dc.Unavailable, "", ino.String(), "the kernel has not dropped old pages of the file: %w", cause)
 }

@@ -261,10 +261,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
 	n.order.baseAttr, n.order.baseContent, n.order.sentCtime = attr, n.content, 0
 	n.trackOwnLocked(attr)
-	if attr.Version == n.paged+1 && !n.bypassed.Load() {
-		n.paged++
-		n.recordPagesLocked()
-	}
+	n.advancePagesLocked(attr.Version-1, attr.Version)
 	if len(n.writers) == 1 {
 		n.writers[0].task.madeVersion(n.ino, attr.Version)
 	}

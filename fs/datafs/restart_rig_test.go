@@ -24,6 +24,7 @@ import (
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/handover"
 	"missingos/srv/dc/work"
+	"missingos/tests/need"
 )
 
 // A restartingNode is node 2, whose mount outlives its daemons. Use its files through package unix, and start no
@@ -69,7 +70,7 @@ func newRestartingNode(t *testing.T, opts ...datatest.Option) *restartingNode {
 	t.Helper()
 	needKernelCache(t)
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
-		t.Skip("it needs FUSE and root")
+		need.Missing(t, "FUSE and root")
 	}
 	n := &restartingNode{c: datatest.New(t, 3, opts...), dir: t.TempDir(), marks: t.TempDir() + "/marks"}
 	n.data, n.other = n.dir+"/data", mount(t, n.c, 1)
@@ -123,11 +124,16 @@ func (n *restartingNode) runHostTask() {
 
 func (n *restartingNode) runTask(t *testing.T) *taskMount {
 	t.Helper()
-	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)}
-	m.guest = &synth.Guest{Attempt: &work.Attempt{Job: uint64(len(n.tasks) + 1), Number: 1}}
+	return n.runGuest(t, &synth.Guest{})
+}
+
+func (n *restartingNode) runGuest(t *testing.T, g *synth.Guest) *taskMount {
+	t.Helper()
+	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0), guest: g}
+	g.Attempt = &work.Attempt{Job: uint64(len(n.tasks) + 1), Number: 1}
 	dir, options := t.TempDir(), "rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,fd="
 	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
-	m.data, n.tasks = dir+"/data", append(n.tasks, m)
+	m.data, g.Root, n.tasks = dir+"/data", dir, append(n.tasks, m)
 	n.serve(t, m, nil)
 	t.Cleanup(func() {
 		if slices.Contains(n.tasks, m) {

@@ -57,7 +57,7 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 		}
 	}
 	if saved.Flags != nil {
-		f.inherited = saved.Flags
+		f.inherit(saved.Flags)
 	}
 	handles := f.resumeFiles(service, &saved)
 	f.resumeDirs(service, &saved)
@@ -146,7 +146,7 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	if f.addHandle(h); h.claims != 0 {
 		n.use(h, true)
 	}
-	if s.Paging && !f.guest {
+	if s.Paging && !f.guest || h.pages != nil {
 		h.record(recordedPages)
 		n.pagedBy.Store(h.by)
 		n.paging.Store(true)
@@ -160,8 +160,8 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 		f.mu.Unlock()
 	}
 	if s.Locked {
-		n.stir()
 		n.locked.Store(true)
+		n.stir()
 	}
 	n.locking <- struct{}{}
 	for _, all := range s.Owners {
@@ -232,7 +232,7 @@ func (f *FS) loadAll(handles []resumedHandle) {
 	for ino, stale := range f.stale {
 		if !f.guest && stale.Below == f.first && stale.Cause != staleWriteback {
 			persist(func() error {
-				err := f.pages.drop(ctx, f.cfg.Path, ino)
+				err := f.dropPagesOf(ctx, ino)
 				if errors.Is(err, unix.ESTALE) || errors.Is(err, unix.ENOENT) { // the file is gone
 					return nil
 				}
@@ -266,6 +266,9 @@ func (h *handle) load() error {
 			"waited for the file to be opened again: %w", ctx.Err())
 	}
 	if !n.unloaded.Load() {
+		if f.guest && n.pagesIn(f) != nil { // it was loaded for another connection
+			f.blocks.background(n.followChange)
+		}
 		return nil
 	}
 	if err := n.claimAgain(ctx); err != nil {
@@ -297,7 +300,7 @@ func (h *handle) load() error {
 	if err != nil {
 		return err
 	}
-	if n.unloaded.Store(false); behind {
+	if n.unloaded.Store(false); behind || len(n.allPages()) > 1 {
 		f.blocks.background(n.followChange)
 	}
 	return nil

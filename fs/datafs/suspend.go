@@ -124,7 +124,7 @@ func (f *FS) PrepareRestart(ctx context.Context) {
 		}
 		room -= size
 		n.shared.Store(true)
-		if err := cmp.Or(n.catchUp(ctx), n.dropPages(ctx)); err != nil {
+		if err := cmp.Or(n.catchUp(ctx), n.dropAllPages(ctx)); err != nil {
 			f.cfg.Log.Warn("cannot write a mapped file back before the restart", "inode", uint64(n.ino), "err", err)
 		}
 	}
@@ -140,6 +140,9 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	}
 	f.kernel.RevokeAll() // the connection outlives this daemon's leases
 	f.kernels.Remove(f.kernel)
+	if f.guest {
+		f.pages.close()
+	}
 	f.mu.Lock()
 	handles, dirs := maps.Clone(f.handles), maps.Clone(f.dirs)
 	f.mu.Unlock()

@@ -208,7 +208,7 @@ func ignoreExists(err error) error {
 // has stopped cleanly. A volume that is a file counts as open from now on, so that it outlives its name.
 func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
 	f.Attempts.BeginTask(g, handedOver)
-	f.fence = g.Fence
+	f.fence, f.pages.root = g.Fence, g.Root
 	opens, ok := f.cfg.Service.(interface{ Opened(file.Ino) })
 	for _, v := range g.Volumes {
 		if ok && !v.Dir {

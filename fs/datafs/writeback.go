@@ -248,14 +248,17 @@ func (w bufferWriter) Claim(ctx context.Context, inos []file.Ino) error {
 // Lost makes the handles of these files stale, as a lost lock does.
 func (w bufferWriter) Lost(inos []file.Ino) {
 	for _, ino := range inos {
-		w.fs.kernels.Stir(ino)
 		if n := w.fs.open(ino); n != nil {
 			w.fs.markWritebackLoss(ino)
 			n.locked.Store(true)
 			n.mu.Lock()
 			n.forfeitLocked()
-			n.last, n.content, n.paged, n.tracked = file.Attr{Ino: ino}, nil, 0, file.Revision{}
+			n.last, n.content, n.tracked = file.Attr{Ino: ino}, nil, file.Revision{}
+			for _, p := range n.connections {
+				p.paged = 0
+			}
 			n.mu.Unlock()
 		}
+		w.fs.kernels.Stir(ino)
 	}
 }

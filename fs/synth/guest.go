@@ -37,6 +37,8 @@ type Guest struct {
 	// Volumes are those of /dc/data. With an exclusive one, Fence is the condition of all its changes in /dc/data.
 	Volumes []Volume
 	Fence   dc.Fence
+	// Root is a path at which the daemon finds the task's mount. Without it, the task reads no cached pages.
+	Root string
 }
 
 // A Volume is an inode of /dc/data that a task has mounted. Its shim looks it up by Name in the root.

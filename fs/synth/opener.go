@@ -125,6 +125,15 @@ func (o *Opener) Cleanup(h *fuse.InHeader) (context.Context, context.CancelFunc)
 	return ctx, stop
 }
 
+// Allowed tells, without blocking, whether the opener has passed the check under the present logins and policy.
+func (o *Opener) Allowed() (who dc.Principal, allowed bool) {
+	last := o.last.Load()
+	if last == nil {
+		return o.who, true
+	}
+	return last.who, last.err == nil && last.generation == o.door.generation()
+}
+
 func (o *Opener) speaker(v *verdict, h *fuse.InHeader) dc.Principal {
 	who := v.who
 	if believed(who) {

@@ -156,7 +156,14 @@ func (p *Process) adopt() (err error) {
 		return err
 	}
 	defer unix.Close(device)
-	p.tree, err = p.driver.cfg.Tree(p.Task(), device, left, p.berth.tie)
+	return p.serveTree(device, left)
+}
+
+// serveTree has the shim's FUSE connection served.
+func (p *Process) serveTree(device int, left []byte) (err error) {
+	task := *p.Task()
+	task.TreePath = fmt.Sprintf("/proc/%d/root%s", p.shim.PID, shim.TreePath)
+	p.tree, err = p.driver.cfg.Tree(&task, device, left, p.berth.tie)
 	return err
 }
 

@@ -56,6 +56,8 @@ type Task struct {
 	Adopted bool `json:"-"`
 	// Lease is set by the driver for an adopted task that outlives its lease. It is the last deadline.
 	Lease time.Duration `json:"-"`
+	// TreePath is set by the driver for Config.Tree. It leads from the host to the sandbox's mount of /dc.
+	TreePath string `json:"-"`
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.
@@ -260,7 +262,7 @@ func (p *Process) spawn() (err error) {
 	p.hold(pidfd)
 	p.shim.Boot, p.shim.Start = p.driver.boot, startTime(p.shim.PID)
 	if err = writeJSON(p.path(identityFile), p.shim); err == nil && p.Tree {
-		p.tree, err = p.driver.cfg.Tree(p.record.Task, fds[2], nil, p.berth.tie)
+		err = p.serveTree(fds[2], nil)
 	}
 	if err == nil {
 		err = p.announceSpawned()

@@ -24,7 +24,7 @@ const (
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
 	maxGuest = 16_384  // the same for a task, of which a node may have hundreds
 
-	keptPagesFrom = 128 * dc.KiB // a smaller file is read again in one request, and is not worth remembering
+	KeptPagesFrom = 128 * dc.KiB // a smaller file is read again in one request, and is not worth remembering
 	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
 )
 
@@ -72,6 +72,7 @@ type keptInode struct {
 	used      time.Time
 	has       file.Attr  // what the kernel is known to have taken in
 	promised  time.Time  // its attributes, last; zero once they are taken back
+	cachedAt  time.Time  // the same, also after that
 	disturbed time.Time  // when it last changed, or may have
 	names     []keptName // where it was promised under a name
 	created   keptName   // where this kernel has put it in the place of a cached absent name
@@ -86,7 +87,9 @@ type keptInode struct {
 	alone    time.Time // until when there may be names that rest on its lease alone
 	shut     bool      // a name that the kernel keeps may be wrong
 	shutAt   time.Time
-	misses   int // lookups of absent names since it last changed
+	version  uint64 // in the last answer
+	shutFrom uint64 // its version when the end of leases shut it; 0 if something else did, or it has changed
+	misses   int    // lookups of absent names since it last changed
 	absent   *absentNames
 	listing  *Listing
 }
@@ -213,7 +216,17 @@ func (k *Cache) answerLocked(thread uint32, a file.Attr, now time.Time) *keptIno
 	k.takenLocked(thread)
 	k.sweepLocked(now)
 	k.answers[thread] = answer{attr: a, at: now}
-	return k.inodeLocked(a.Ino, now)
+	n := k.inodeLocked(a.Ino, now)
+	if n != nil && !n.shut && n.shutFrom != 0 && a.Version != 0 {
+		if n.shutFrom == a.Version { // no name has changed, so the next end of its lease need not be near
+			n.shutAt = time.Time{}
+		}
+		n.shutFrom = 0
+	}
+	if n != nil {
+		n.version = a.Version
+	}
+	return n
 }
 
 // PromiseName gives the times to live of a name that a LOOKUP has found, and of its attributes. still is as for PromiseAttr.
@@ -280,7 +293,7 @@ func (k *Cache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bo
 	if leased, left := k.leases.Leased(a.Ino); leased != a || left < KeptMost {
 		return 0
 	}
-	n.promised = now
+	n.promised, n.cachedAt = now, now
 	return KeptFor
 }
 
@@ -293,7 +306,7 @@ func (k *Cache) Opened(a file.Attr) {
 
 // KeepsPages tells whether an open that found a may leave the kernel its pages. still is as for PromiseAttr.
 func (k *Cache) KeepsPages(a file.Attr, still func(file.Ino) bool) bool {
-	if a.Size < keptPagesFrom {
+	if a.Size < KeptPagesFrom {
 		return false
 	}
 	k.mu.Lock()
@@ -308,6 +321,25 @@ func (k *Cache) KeepsPages(a file.Attr, still func(file.Ino) bool) bool {
 		n.paged, n.pagedAt = a.Version, now
 	}
 	return now.Sub(n.pagedAt) > wakeLag
+}
+
+// DroppedPages notes that an open has returned which was answered after began, and did not keep the pages.
+func (k *Cache) DroppedPages(ino file.Ino, began time.Time) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if n := k.inodes[ino]; n != nil && !n.pagedAt.After(began) {
+		n.pagedAt = time.Time{}
+	}
+}
+
+// LastPromised tells when the kernel was last allowed to cache the attributes of ino, unless that is long ago.
+func (k *Cache) LastPromised(ino file.Ino) time.Time {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if n := k.inodes[ino]; n != nil {
+		return n.cachedAt
+	}
+	return time.Time{}
 }
 
 // Enter blocks while ino is a directory that is shut, for KeptMost at most.
@@ -359,6 +391,7 @@ func (k *Cache) Moved(from, to file.Ino, began time.Time) {
 		_, dstLeft := k.leases.Leased(to)
 		if min(srcLeft, dstLeft) < KeptMost || src.shut || now.Sub(src.lost) < KeptMost || dst.lost.After(began) {
 			k.shutLocked(to, dst, now)
+			dst.shutFrom, src.shutFrom = 0, 0
 			src.shutAt = now // or each name that follows this one would shut it again
 		}
 	})
@@ -397,7 +430,7 @@ func (k *Cache) loseLocked(ino file.Ino, n *keptInode, now time.Time) {
 }
 
 func (k *Cache) shutLocked(dir file.Ino, d *keptInode, now time.Time) {
-	d.shut, d.shutAt, d.used = true, now, now
+	d.shut, d.shutAt, d.used, d.shutFrom = true, now, now, d.version
 	k.disturbLocked(dir, d, now)
 }
 

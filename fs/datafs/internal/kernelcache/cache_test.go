@@ -45,3 +45,29 @@ func TestALookUpPromisesOnlyAttributesThatTheKernelHas(t *testing.T) {
 		look("much later", 0)
 	})
 }
+
+func TestADirectoryRestsOnlyIfItHasChangedWhileItWasShut(t *testing.T) {
+	for version, want := range map[uint64]time.Duration{1: KeptFor, 2: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			l, dir := &oneLease{file.Attr{Ino: 7}}, file.Attr{Ino: 5, Mode: file.Dir, Version: 1}
+			k, still := New(l, false), func(file.Ino) bool { return true }
+			k.notify = func(uint64, int64, int64) fuse.Status { return fuse.OK }
+			walk := func() (ofName time.Duration) {
+				k.Enter(dir.Ino)
+				k.PromiseAttr(1, dir, still)
+				ofName, _ = k.PromiseName(1, dir.Ino, "f", l.attr, still)
+				k.Heard(&fuse.InHeader{Caller: fuse.Caller{Pid: 1}})
+				return ofName
+			}
+			walk()
+			time.Sleep(time.Millisecond)
+			k.RevokeAll()
+			began := time.Now()
+			dir.Version = version
+			if got := walk(); got != want || time.Since(began) < KeptFor {
+				t.Errorf("at version %d a name is promised for %v after %v, want %v once the old one has expired",
+					version, got, time.Since(began), want)
+			}
+		})
+	}
+}

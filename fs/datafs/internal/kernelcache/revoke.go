@@ -169,6 +169,16 @@ func (k *Cache) isComing(ino file.Ino) bool {
 	return k.inFlightLocked(func(a answer) bool { return a.attr.Ino == ino && a.kept && a.dir != 0 })
 }
 
+// Discard makes the kernel discard the attributes of ino in the answers to all requests that it has sent so far.
+func (k *Cache) Discard(ino file.Ino) {
+	k.withdraw(func(now time.Time) {
+		if n := k.inodes[ino]; n != nil {
+			k.disturbLocked(ino, n, now)
+		}
+		k.queue = append(k.queue, ino)
+	})
+}
+
 // Knows tells whether the kernel has an inode.
 func (k *Cache) Knows(ino file.Ino) bool {
 	k.mu.Lock()
