@@ -242,6 +242,40 @@ func TestCachedHandlesOfAGrowingFileSeeNoZerosAndNoOldEnd(t *testing.T) {
 	}
 }
 
+// A long read is still under way when the file grows. It reaches the last page before the kernel's own drop would.
+func TestALongReadOfACachedHandleSeesNoZerosAtTheEnd(t *testing.T) {
+	const size = 16<<20 + 3
+	n := newCachingNode(t)
+	write(t, n.other+"/f", pattern(size))
+	for _, r := range n.readers()[:2] {
+		fd, log := open(t, r.dir+"/f", unix.O_RDONLY, 0), open(t, n.other+"/f", unix.O_WRONLY|unix.O_APPEND, 0)
+		began, done := make(chan struct{}), make(chan struct{})
+		var reader errgroup.Group
+		reader.Go(func() error {
+			defer close(began)
+			for b := make([]byte, size+4096); ; {
+				select {
+				case began <- struct{}{}:
+				case <-done:
+					return nil
+				default:
+				}
+				if got, err := unix.Pread(fd, b, 0); err != nil || got < size || b[got-1] == 0 {
+					return fmt.Errorf("%s has read %d bytes, of which the last is zero: %v", r.name, got, err)
+				}
+			}
+		})
+		var err error
+		for i := 0; i < 15 && err == nil; i++ {
+			<-began
+			<-began // all pages are cached again
+			err = errors.Join(pwrite(log, "line\n", 0), unix.Fsync(log))
+		}
+		close(done)
+		check(t, errors.Join(reader.Wait(), err))
+	}
+}
+
 // followEnd reads the end of a file until done, and in between has its size refreshed as `ls -l` would.
 func followEnd(fd int, published *atomic.Int64, done *atomic.Bool) error {
 	for b, i := make([]byte, 8192), 0; !done.Load(); i++ {

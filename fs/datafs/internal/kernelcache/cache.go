@@ -87,9 +87,10 @@ type keptInode struct {
 	alone    time.Time // until when there may be names that rest on its lease alone
 	shut     bool      // a name that the kernel keeps may be wrong
 	shutAt   time.Time
-	version  uint64 // in the last answer
-	shutFrom uint64 // its version when the end of leases shut it; 0 if something else did, or it has changed
-	misses   int    // lookups of absent names since it last changed
+	reopened time.Time // when it was last spared the rest after that
+	version  uint64    // in the last answer
+	shutFrom uint64    // its version when the end of leases shut it; 0 if something else did, or it has changed
+	misses   int       // lookups of absent names since it last changed
 	absent   *absentNames
 	listing  *Listing
 }
@@ -218,8 +219,8 @@ func (k *Cache) answerLocked(thread uint32, a file.Attr, now time.Time) *keptIno
 	k.answers[thread] = answer{attr: a, at: now}
 	n := k.inodeLocked(a.Ino, now)
 	if n != nil && !n.shut && n.shutFrom != 0 && a.Version != 0 {
-		if n.shutFrom == a.Version { // no name has changed, so the next end of its lease need not be near
-			n.shutAt = time.Time{}
+		if n.shutFrom == a.Version && now.Sub(n.reopened) > shutRest { // no name has changed
+			n.shutAt, n.reopened = time.Time{}, now
 		}
 		n.shutFrom = 0
 	}
