@@ -29,10 +29,14 @@ func (p *inlinePause) lasts() bool {
 }
 
 // carry puts what pack has made into the commit itself, and tells whether that is possible. Write-back has its own
-// way of saving the round, and a file with its own number of copies is to have that number.
+// way of saving the round, and a file with its own number of copies is to have that number. One without a name may be
+// an S3 object that is about to record its version, which the leader's move would raise.
 func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
 	service, ok := n.fs.cfg.Service.(Inliner)
-	if !ok || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || n.tree.Load() != 0 ||
+	n.mu.Lock()
+	nameless := n.nameless
+	n.mu.Unlock()
+	if !ok || nameless || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || n.tree.Load() != 0 ||
 		n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() || n.fs.cfg.Format013.Check() != nil {
 		return false
 	}

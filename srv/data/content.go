@@ -79,6 +79,9 @@ func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out 
 
 func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32) *dcpb.DataContentReply {
 	out := &dcpb.DataContentReply{Attr: attr(in), InlineOff: in.InlineOff, Inline: in.Inline, From: from, Few: in.Extents <= file.MaxExtentsPage}
+	if out.Few && from > 0 { // inline extents can end the first page early
+		out.Few = !data.HasInline(rd, file.Ino(in.Ino))
+	}
 	extents, to := data.Extents(rd, in, from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
 	out.To = to
 	for _, e := range extents {

@@ -28,6 +28,14 @@ func extentAt(rd storage.Reader, ino file.Ino, off int64) (_ extent, ok bool) {
 	return extent{}, false
 }
 
+// HasInline tells whether a file has inline extents.
+func HasInline(rd storage.Reader, ino file.Ino) bool {
+	for range rd.Scan(storage.Span{Start: inlineKey(ino, 0), End: inlineKey(ino, maxOffset), KeysOnly: true}) {
+		return true
+	}
+	return false
+}
+
 // NextInline returns the inline extents of one file that follow an inode and an offset, as many as fit a block. They
 // need not be neighbours. The inode is 0 if there are none.
 func NextInline(rd storage.Reader, from file.Ino, fromOff int64) (ino file.Ino, s Stretch) {
