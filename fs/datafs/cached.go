@@ -74,7 +74,7 @@ func (f *FS) mayCache(by *opener, flags uint32, a file.Attr) bool {
 		return false
 	case !f.fence.IsZero(): // a task with an exclusive volume is usually the only writer of its files
 		return (writes || large) && f.canDropPages()
-	case writes || !large:
+	case writes || !large || !f.kernel.WasOpened(a): // filling pages only slows a file down that is read once
 		return false
 	}
 	f.mu.Lock()

@@ -68,6 +68,13 @@ func (n *cachingNode) writers() map[string]string {
 	}
 }
 
+// openAgain opens a file for the second time, which gives a cached handle.
+func openAgain(t *testing.T, path string, flags int) int {
+	t.Helper()
+	check(t, unix.Close(openOnce(t, path, flags)))
+	return open(t, path, flags, 0)
+}
+
 // warm returns when a descriptor is read from the kernel's pages, without any request.
 func (n *cachingNode) warm(t *testing.T, fd int) {
 	t.Helper()
@@ -155,7 +162,7 @@ func TestCachedHandlesSeeEachChangeAtOnce(t *testing.T) {
 						check(t, errors.Join(c.make(fd), unix.Close(fd)))
 						return look(seen)
 					}
-					fd := open(t, r.dir+name, r.flags, 0)
+					fd := openAgain(t, r.dir+name, r.flags)
 					cells = append(cells, cell{name, fd, how == "mmap" || how == "sendfile", func(t *testing.T) (string, string) {
 						return changed(t, dir+name, fd), changed(t, plain+name, open(t, plain+name, r.flags, 0))
 					}})
@@ -190,6 +197,18 @@ func TestCachedHandlesSeeEachChangeAtOnce(t *testing.T) {
 	}
 }
 
+func TestAFileThatIsReadOnceFillsNoPages(t *testing.T) {
+	n := newCachingNode(t)
+	write(t, n.other+"/f", pattern(cachedBytes))
+	fd := open(t, n.data+"/f", unix.O_RDONLY, 0)
+	for range 5 {
+		before := n.requests.Load()
+		if readAll(fd); n.requests.Load() == before {
+			t.Fatal("the first descriptor reads from the kernel's pages")
+		}
+	}
+}
+
 func TestPagesAreKeptOverOpensAndAfterWrites(t *testing.T) {
 	n := newCachingNode(t)
 	write(t, n.other+"/f", pattern(cachedBytes))
@@ -220,7 +239,7 @@ func TestCachedHandlesOfAGrowingFileSeeNoZerosAndNoOldEnd(t *testing.T) {
 			published.Store(cachedBytes)
 			var fds []int
 			for _, r := range n.readers() {
-				fds = append(fds, open(t, r.dir+name, unix.O_RDONLY, 0), open(t, r.dir+name, unix.O_RDONLY, 0))
+				fds = append(fds, openAgain(t, r.dir+name, unix.O_RDONLY), openAgain(t, r.dir+name, unix.O_RDONLY))
 			}
 			for _, fd := range fds {
 				n.warm(t, fd)
@@ -248,7 +267,7 @@ func TestALongReadOfACachedHandleSeesNoZerosAtTheEnd(t *testing.T) {
 	n := newCachingNode(t)
 	write(t, n.other+"/f", pattern(size))
 	for _, r := range n.readers()[:2] {
-		fd, log := open(t, r.dir+"/f", unix.O_RDONLY, 0), open(t, n.other+"/f", unix.O_WRONLY|unix.O_APPEND, 0)
+		fd, log := openAgain(t, r.dir+"/f", unix.O_RDONLY), open(t, n.other+"/f", unix.O_WRONLY|unix.O_APPEND, 0)
 		began, done := make(chan struct{}), make(chan struct{})
 		var reader errgroup.Group
 		reader.Go(func() error {
@@ -304,7 +323,7 @@ func TestCachedHandlesNeverReadAnOlderOverwrite(t *testing.T) {
 		var readers errgroup.Group
 		var fds []int
 		for _, r := range n.readers() {
-			fds = append(fds, open(t, r.dir+name, unix.O_RDONLY, 0), open(t, r.dir+name, unix.O_RDONLY, 0))
+			fds = append(fds, openAgain(t, r.dir+name, unix.O_RDONLY), openAgain(t, r.dir+name, unix.O_RDONLY))
 		}
 		const at = 100_000
 		for _, fd := range fds {
@@ -365,7 +384,7 @@ func TestCachedHandlesSeeChangesAfterTheDaemonHasEnded(t *testing.T) {
 		change("before")
 		holder := n.runGuest(t, &synth.Guest{Fence: work.TaskFence(2, 0, 5)})
 		fds := []int{
-			open(t, n.data+"/f", unix.O_RDONLY, 0), open(t, n.runTask(t).data+"/f", unix.O_RDONLY, 0),
+			openAgain(t, n.data+"/f", unix.O_RDONLY), openAgain(t, n.runTask(t).data+"/f", unix.O_RDONLY),
 			open(t, holder.data+"/f", unix.O_RDWR, 0),
 		}
 		wantStart := func(want string) {

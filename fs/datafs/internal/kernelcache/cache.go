@@ -324,6 +324,14 @@ func (k *Cache) KeepsPages(a file.Attr, still func(file.Ino) bool) bool {
 	return now.Sub(n.pagedAt) > wakeLag
 }
 
+// WasOpened tells whether KeepsPages has been asked about this version of a file lately.
+func (k *Cache) WasOpened(a file.Attr) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	n := k.inodes[a.Ino]
+	return n != nil && n.paged == a.Version
+}
+
 // DroppedPages notes that an open has returned which was answered after began, and did not keep the pages.
 func (k *Cache) DroppedPages(ino file.Ino, began time.Time) {
 	k.mu.Lock()
