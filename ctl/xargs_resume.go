@@ -68,7 +68,8 @@ func (r *xargsRun) openState(ctx context.Context) error {
 		if err != nil || r.state != nil {
 			return err
 		}
-		fmt.Fprintln(r.env.Stderr, "dcctl: no interrupted run has this command, input and directory; starting a new one")
+		fmt.Fprintln(r.env.Stderr,
+			"dcctl: no interrupted run has this command, input and directory; starting a new one")
 	}
 	dir, err := r.area.create(r.area.newName(kind))
 	if err == nil {
@@ -143,7 +144,8 @@ func (r *xargsRun) resumeEarlier(ctx context.Context) error {
 			least := slices.MinFunc(r.earlier, func(a, b earlierRun) int { return cmp.Compare(a.Printed, b.Printed) })
 			r.queue.release(min(least.Printed, input.count))
 		}
-		if _, err := r.queue.await(ctx, func(s queueStatus) bool { return s.count > input.count || s.full }); err != nil {
+		beyond := func(s queueStatus) bool { return s.count > input.count || s.full }
+		if _, err := r.queue.await(ctx, beyond); err != nil {
 			return err
 		}
 	}

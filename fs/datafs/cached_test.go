@@ -163,7 +163,8 @@ func TestCachedHandlesSeeEachChangeAtOnce(t *testing.T) {
 						return look(seen)
 					}
 					fd := openAgain(t, r.dir+name, r.flags)
-					cells = append(cells, cell{name, fd, how == "mmap" || how == "sendfile", func(t *testing.T) (string, string) {
+					unchecked := how == "mmap" || how == "sendfile"
+					cells = append(cells, cell{name, fd, unchecked, func(t *testing.T) (string, string) {
 						return changed(t, dir+name, fd), changed(t, plain+name, open(t, plain+name, r.flags, 0))
 					}})
 					content(fd)

@@ -16,6 +16,7 @@
 //
 // Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
 // the service's leases, and loses them before a change returns (internal/kernelcache, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
+// A cached handle's kernel hears of those only after its old pages are gone (cached.go).
 // Kernels before Linux 5.10 are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
 //

@@ -54,7 +54,9 @@ func TestASmallOverwriteTravelsInItsCommit(t *testing.T) { // not parallel: a fo
 
 func TestARefusedInlineExtentGoesToDiskAsABlock(t *testing.T) { // not parallel, likewise
 	var asked atomic.Bool
-	c := datatest.New(t, 3, datatest.Through(func(ctx context.Context, q any, deliver func(context.Context) error) error {
+	c := datatest.New(t, 3, datatest.Through(func(
+		ctx context.Context, q any, deliver func(context.Context) error,
+	) error {
 		if commit, ok := q.(*dcpb.DataCommitRequest); ok && len(commit.Pieces) > 0 && len(commit.Pieces[0].Inline) > 0 {
 			asked.Store(true)
 			return dc.Errorf(dc.Unsupported, "", "", "the group takes none")

@@ -178,7 +178,8 @@ func (t task) resultOutput(ctx context.Context, now *work.Task, stream work.Look
 		span = sight.GetSpan()
 	}
 	out := resultOutput{Size: span.GetEnd() - span.GetStart(), Dropped: span.GetStart()}
-	if out.Data = span.GetData(); len(out.Data) == 0 && now.Sealed != nil && out.Size > 0 && out.Size <= maxInlineBytes {
+	out.Data = span.GetData()
+	if len(out.Data) == 0 && now.Sealed != nil && out.Size > 0 && out.Size <= maxInlineBytes {
 		data := make([]byte, out.Size)
 		n, err := t.job.room.archive.Read(ctx, t.attempt(now), stream, data, out.Dropped)
 		if err == nil && n == len(data) {

@@ -61,7 +61,8 @@ func TestShortOutputGoesWithTheReportOnlyAfterTheUpgrade(t *testing.T) {
 		task := a.add(&work.Attempt{Job: 1}, 1)
 		task.process = printed{text: text}
 		span := task.seal(t.Context()).GetStdout()
-		if got := string(span.Data) + strings.Join(archive.writes, ""); got != text || (span.Data != nil) != c.reported {
+		got := string(span.Data) + strings.Join(archive.writes, "")
+		if got != text || (span.Data != nil) != c.reported {
 			t.Errorf("%d bytes: %d are reported, and %d kept in all", c.size, len(span.Data), len(got))
 		}
 	}

@@ -70,7 +70,8 @@ func (c *Config) mayRead(p dc.Principal, j *work.Job) bool {
 // hideOutput removes the output from tasks that go to a worker, unless srv/stash would let p read the files of their
 // job. On a member, the mount checks each file.
 func (c *Config) hideOutput(p dc.Principal, j *work.Job, tasks []*work.Task) {
-	if !via(p).Worker || p.UID == j.Owner.GetUid() && c.Auth.Rules().Decide(p, dc.VerbRead, pathOf(j.Name), true).Allow {
+	if !via(p).Worker ||
+		p.UID == j.Owner.GetUid() && c.Auth.Rules().Decide(p, dc.VerbRead, pathOf(j.Name), true).Allow {
 		return
 	}
 	for _, t := range tasks {

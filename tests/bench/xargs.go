@@ -55,7 +55,8 @@ func xargsRates(ctx context.Context, b *bench) error {
 		}
 		note := "not compared, as GNU parallel is not in PATH"
 		if theirs != nil {
-			note = fmt.Sprintf("%s times GNU parallel's %s", medianAndRange("%.2f", ratios), medianAndRange("%.0f", theirs))
+			note = fmt.Sprintf("%s times GNU parallel's %s",
+				medianAndRange("%.2f", ratios), medianAndRange("%.0f", theirs))
 		}
 		b.table.figure("xargs", "tasks of "+c.program+" per second", medianAndRange("%.0f", ours), note)
 	}

@@ -14,6 +14,7 @@ import (
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/daemons"
 	"missingos/tests/internal/netns"
+	"missingos/tests/need"
 )
 
 const rollingRestarts = 10
@@ -25,8 +26,11 @@ type load struct {
 }
 
 func TestRollingRestartsAreNotNoticed(t *testing.T) {
-	if testing.Short() || os.Geteuid() != 0 {
-		t.Skip("it runs real daemons, and needs root")
+	if testing.Short() {
+		t.Skip("it runs real daemons")
+	}
+	if os.Geteuid() != 0 {
+		need.Missing(t, "root")
 	}
 	c := daemons.Start(t, binaries.Real, os.Getenv("DC_SURVIVE_BIN"))
 	script, err := filepath.Abs("testdata/rolling.sh")

@@ -294,7 +294,8 @@ func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding
 	for _, v := range rd.Scan(prefix(key(kindExtent, 0))) {
 		var e command.DataExtent
 		decode("extent", v, &e)
-		if id, err := file.ParseBlockID(e.Block); err == nil && len(e.Inline) == 0 && int(id.Seq%uint64(parts)) == part {
+		id, err := file.ParseBlockID(e.Block)
+		if err == nil && len(e.Inline) == 0 && int(id.Seq%uint64(parts)) == part {
 			counted[id]++
 		}
 	}

@@ -24,7 +24,8 @@ func checkFill(op string, c *command.DataMake) error {
 	switch {
 	case f == nil:
 	case c.Mode&^0o777 != file.Regular || c.Nameless || !c.Exclusive:
-		return dc.Errorf(dc.Invalid, op, name, "only a new regular file without set-id bits can be created with content")
+		return dc.Errorf(dc.Invalid, op, name,
+			"only a new regular file without set-id bits can be created with content")
 	case file.Ino(c.Parent) == file.Root && name == file.JobsDir: // no lookup of the mount has refused it
 		return dc.Errorf(dc.NotOwner, op, name, "the name is reserved for the output of jobs")
 	case len(f.Data) > dc.InlineFileBytes:
@@ -33,7 +34,8 @@ func checkFill(op string, c *command.DataMake) error {
 	case len(f.XattrName) > 0 && (!isUsers || len(key) == 0):
 		return dc.Errorf(dc.Invalid, op, name, "the attribute must be called user.NAME")
 	case len(f.XattrName) > dc.MaxNameBytes || len(f.XattrValue) > file.MaxXattrBytes:
-		return dc.Errorf(dc.Range, op, name, "the attribute exceeds the limit of %d bytes for its name or %d for its value",
+		return dc.Errorf(dc.Range, op, name,
+			"the attribute exceeds the limit of %d bytes for its name or %d for its value",
 			dc.MaxNameBytes, file.MaxXattrBytes)
 	}
 	return nil

@@ -85,7 +85,8 @@ func TestAnInlineExtentIsNoReferenceToABlock(t *testing.T) {
 	block := w.overwriteInline(t, from, 1000, 100)
 	for off, want := range map[int64]int64{0: 1000, 1000: 0, 1050: 0, 1100: 7900} {
 		c := &command.DataClone{From: from, FromOff: off, To: to, Len: 9000}
-		if res, err := w.do(&command.DataCommand{Op: &command.DataCommand_Clone{Clone: c}}); err != nil || res.Offset != want {
+		res, err := w.do(&command.DataCommand{Op: &command.DataCommand_Clone{Clone: c}})
+		if err != nil || res.Offset != want {
 			t.Errorf("a clone from %d shares %d bytes, want %d: %v", off, res.GetOffset(), want, err)
 		}
 	}

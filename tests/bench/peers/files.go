@@ -44,7 +44,6 @@ var loads = []load{
 	{"small4", func(t *attempt) error { return t.small(4) }},
 	{"large", (*attempt).large},
 	{"visible", (*attempt).visible},
-	{"sqlite", (*attempt).sqlite},
 	{"tar", (*attempt).tar},
 	{"git", (*attempt).git},
 	{"build", (*attempt).build},

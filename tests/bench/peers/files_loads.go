@@ -18,7 +18,6 @@ import (
 const (
 	smallFiles = 400
 	largeMiB   = 256
-	commits    = 100
 	sightings  = 200
 	warmFor    = 300 * time.Millisecond
 )
@@ -177,13 +176,6 @@ func (t *attempt) sh(line, script string) error {
 		t.note(line+", ms", time.Since(start).Seconds()*1000)
 	}
 	return nil
-}
-
-func (t *attempt) sqlite() error {
-	if err := t.sh("", `sqlite3 db 'create table t(a)'`); err != nil {
-		return err
-	}
-	return t.sh(fmt.Sprint(commits, " commits of SQLite"), fmt.Sprintf(`seq -f 'insert into t values(%%g);' %d | sqlite3 -bail db`, commits))
 }
 
 const crypto = `[ -e $T/crypto.tar ] || tar -C "$(go env GOROOT)/src" -cf $T/crypto.tar crypto`

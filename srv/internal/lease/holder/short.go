@@ -76,7 +76,8 @@ func (s *Short[V]) Find(g dc.GroupID, table uint64, name string, lookup bool) (v
 		s.measureLocked(time.Since(l.Asked))
 	}
 	l.Lookup = false
-	return l.value, leaseclock.Valid(l.Asked.Add(leaseclock.Usable(l.Length))) && max(s.slots[slot], s.groups[g]) < l.Seq
+	lasts := leaseclock.Valid(l.Asked.Add(leaseclock.Usable(l.Length)))
+	return l.value, lasts && max(s.slots[slot], s.groups[g]) < l.Seq
 }
 
 // measureLocked notes the time from a lookup to the request after it. One system call makes both, so the time depends
