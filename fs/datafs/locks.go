@@ -3,6 +3,7 @@ package datafs
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -63,7 +64,9 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
 	holds := f.cfg.Service.Holds(l)
 	if holds && (l.Flock || !l.Exclusive) {
-		err = h.inode.handOver(ctx)
+		if err = h.inode.handOver(ctx); errors.Is(err, dc.NoSpace) && h.inode.dropRefused(ctx, err) {
+			err = nil
+		}
 	}
 	if err != nil {
 		return f.status(ctx, err)

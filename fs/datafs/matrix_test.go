@@ -328,6 +328,11 @@ func mappedBefore(t *testing.T, dir string) func() string {
 func child(t *testing.T, variable string) (ask func(string) string) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), variable)
+	return converse(t, cmd)
+}
+
+// converse starts a program that answers each line with a line.
+func converse(t *testing.T, cmd *exec.Cmd) (ask func(string) string) {
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	check(t, err)

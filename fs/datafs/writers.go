@@ -100,6 +100,26 @@ func (n *inode) noteLossLocked(loss fileLoss) {
 	n.fs.losses.add(n.ino, loss)
 }
 
+// dropRefused gives up the buffered writes if an fsync has failed for each of their writers since, as Linux does after
+// a failed write-back. It tells whether they are gone.
+func (n *inode) dropRefused(ctx context.Context, cause error) bool {
+	if n.begin(ctx) != nil {
+		return false
+	}
+	defer n.end()
+	n.mu.Lock()
+	reported := len(n.writers) > 0 && !slices.ContainsFunc(n.writers, func(w writer) bool { return !w.warned })
+	if reported {
+		n.dropLocked(cause)
+	}
+	n.mu.Unlock()
+	if reported {
+		n.failTree(cause)
+		n.wroteAroundPages(nil)
+	}
+	return reported
+}
+
 // losePages notes that stores to a mapping could not be written back. The kernel takes their pages to be clean.
 func (f *FS) losePages(ino file.Ino, by attemptID) {
 	loss := fileLoss{by: by, cause: errors.New("a mapped page was not written back")}
