@@ -45,6 +45,14 @@ func countTo(n *int, last int) func(context.Context, func([]byte) error) error {
 	}
 }
 
+// shortAnswer is made in advance, because a daemon that stops reads on only for a moment.
+var shortAnswer = func() (lines []byte) {
+	for n := range 50_000 {
+		lines = fmt.Appendln(lines, n+1)
+	}
+	return lines
+}()
+
 // readyMade is a shell in a directory that has each of the ready-made nodes.
 func readyMade(t *testing.T) *restarttest.Shell {
 	var done journal
@@ -55,12 +63,15 @@ func readyMade(t *testing.T) *restarttest.Shell {
 		_, _ = fmt.Sscan(string(request), &last)
 		return synth.ResumablePipe(ctx, countTo(&n, last), synth.At(&n)), err
 	}
-	unresumable := func(last int) synth.CloneSpec {
+	unresumable := func(produce func(context.Context, func([]byte) error) error) synth.CloneSpec {
 		return synth.CloneSpec{Question: true, Commit: func(ctx context.Context, _ []byte) (synth.Source, error) {
-			return synth.Pipe(ctx, countTo(new(0), last)), nil
+			return synth.Pipe(ctx, produce), nil
 		}}
 	}
-	short := unresumable(50_000)
+	long := unresumable(func(ctx context.Context, emit func([]byte) error) error {
+		return countTo(new(0), 10_000_000)(ctx, emit)
+	})
+	short := unresumable(func(_ context.Context, emit func([]byte) error) error { return emit(shortAnswer) })
 	short.Repeatable = true
 	files := []synth.Named{
 		{Name: "done", Node: synth.Value("t/done", synth.ValueSpec{Read: done.read})},
@@ -86,7 +97,7 @@ func readyMade(t *testing.T) *restarttest.Shell {
 			},
 		})},
 		{Name: "count", Node: synth.Clone("t/count", synth.CloneSpec{Question: true, Commit: counting})},
-		{Name: "long", Node: synth.Clone("t/long", unresumable(10_000_000))},
+		{Name: "long", Node: synth.Clone("t/long", long)},
 		{Name: "short", Node: synth.Clone("t/short", short)},
 		{Name: "stream", Node: synth.Stream("t/stream", synth.StreamSpec{
 			Open: func(ctx context.Context, _ uint32) (synth.Source, error) { return counting(ctx, []byte("100000")) },
