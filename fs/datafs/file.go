@@ -129,18 +129,18 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	h := f.openHandle(by, in.Flags, &c, out)
-	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &c.Attr); err != nil {
+	h, a := f.openHandle(by, in.Flags, &c, out), c.Attr // the inode shares c from here on
+	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil {
 		return f.status(ctx, err)
 	}
 	if h.writable && !f.guest && h.inode.behind() { // another node has published for this open
 		h.inode.followChange(ctx)
 	}
 	if h.pages != nil {
-		c.Attr = h.prepareCached(ctx)
+		a = h.prepareCached(ctx)
 	}
-	f.kernel.Opened(c.Attr)
-	h.keepPages(c.Attr, out)
+	f.kernel.Opened(a)
+	h.keepPages(a, out)
 	return fuse.OK
 }
 
