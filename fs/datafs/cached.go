@@ -176,10 +176,17 @@ func (n *inode) bypassedLocked(through *FS) {
 // advancePagesLocked notes that two versions differ only by compactions, and by writes that were buffered here.
 func (n *inode) advancePagesLocked(from, to uint64) {
 	for _, p := range n.connections {
-		if p.paged == from && from != 0 && to > from && (p.view.guest || !n.bypassed.Load()) {
-			p.paged = to
-			p.recordLocked()
+		if from != 0 {
+			p.advanceLocked(from, to)
 		}
+	}
+}
+
+// advanceLocked notes that pages which lack nothing of one version lack nothing of a later one.
+func (p *connectionPages) advanceLocked(from, to uint64) {
+	if p.paged == from && to > from && (p.view.guest || !p.file.bypassed.Load()) {
+		p.paged = to
+		p.recordLocked()
 	}
 }
 
@@ -208,6 +215,10 @@ func (p *connectionPages) outdatedLocked() bool {
 func (p *connectionPages) mayShowOldPages() bool {
 	p.file.mu.Lock()
 	defer p.file.mu.Unlock()
+	return p.mayShowOldPagesLocked()
+}
+
+func (p *connectionPages) mayShowOldPagesLocked() bool {
 	return p.outdatedLocked() && p.fills != p.droppedFills
 }
 

@@ -70,7 +70,7 @@ func (p *connectionPages) noteReader(thread uint32) {
 func (p *connectionPages) withholds() bool {
 	p.file.mu.Lock()
 	defer p.file.mu.Unlock()
-	withhold := p.outdatedLocked() && p.fills != p.droppedFills && p.safeFor != p.stateLocked()
+	withhold := p.mayShowOldPagesLocked() && p.safeFor != p.stateLocked()
 	p.withheld = p.withheld || withhold
 	return withhold
 }

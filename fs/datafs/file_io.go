@@ -138,9 +138,11 @@ func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error
 		}
 		err := p.writeThrough(ctx, in.Pid, off, data, take)
 		n.wroteAroundPages(h.view)
-		ctx, cancel := context.WithTimeout(ctx, pageUse{in.Pid, off, off + int64(len(data))}.waitsForDrop())
-		defer cancel()
-		n.updateOthers(ctx, h.view) // whose writers may be waiting for this connection's pages
+		if len(n.allPages()) > 1 {
+			ctx, cancel := context.WithTimeout(ctx, pageUse{in.Pid, off, off + int64(len(data))}.waitsForDrop())
+			defer cancel()
+			n.updateOthers(ctx, h.view) // whose writers may be waiting for this connection's pages
+		}
 		return err
 	}
 	if err := take(); err != nil {

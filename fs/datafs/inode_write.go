@@ -9,15 +9,15 @@ import (
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
 func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
+	defer n.beginWrite()()
 	return n.writeFrom(ctx, who, h, appending, off, func() ([]byte, error) { return p, nil })
 }
 
 // writeFrom is write for bytes that depend on the file's state. Nobody else writes to the file between the last call of
-// prepare and the write of what it gave.
+// prepare and the write of what it gave. The caller has called beginWrite.
 func (n *inode) writeFrom(
 	ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, prepare func() ([]byte, error),
 ) error {
-	defer n.beginWrite()()
 	fence, waited := h.condition(), false
 	for {
 		guarded, err := h.guard(ctx)

@@ -130,10 +130,10 @@ func (n *inode) makeTwins(ctx context.Context, view *FS, from, to int64) {
 // wrotePages notes that a mount's kernel has p, at off, in its cache, and that the file has it too. mapped says that
 // it has written pages back, of which only the file's last can be short.
 func (n *inode) wrotePages(view *FS, off int64, p []byte, mapped bool) {
-	t := &n.twins
+	t, withOthers := &n.twins, view.guest && !n.writesAlone(view) // twins.mu comes after inode.mu
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	wanted := n.mappable.Load() && (n.shared.Load() || view.guest && !n.writesAlone(view))
+	wanted := n.mappable.Load() && (n.shared.Load() || withOthers)
 	if !wanted && t.emptyLocked() {
 		return
 	}

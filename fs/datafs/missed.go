@@ -147,9 +147,8 @@ func (n *inode) truncatedPages(view *FS, a file.Attr) {
 	p.notePageEnd(a.Size)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if p != nil && a.Version == p.paged+1 && (view.guest || !n.bypassed.Load()) {
-		p.paged++
-		p.recordLocked()
+	if p != nil {
+		p.advanceLocked(a.Version-1, a.Version)
 	}
 }
 
