@@ -3,6 +3,8 @@ package jobspec
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -37,18 +39,84 @@ func peers(p *[]string, key func(item string) string) value {
 
 func peerName(item string) string { return item[strings.IndexByte(item, '/')+1:] }
 
+// An Alias is a host name by which a private task reaches a service of Spec.Connect, or itself.
+type Alias struct {
+	Host string // in lower case
+	Job  string
+}
+
+var aliasForm = regexp.MustCompile(`^[a-z0-9_][a-z0-9_-]{0,62}(\.[a-z0-9_][a-z0-9_-]{0,62})*$`)
+
+// hosts keeps the aliases sorted, so that their order in a spec does not restart tasks.
+func (s *Spec) hosts() value {
+	set := func(v string) error {
+		host, job, _ := strings.Cut(v, "=")
+		host = strings.ToLower(host)
+		at, twice := slices.BinarySearchFunc(s.Hosts, host, func(a Alias, host string) int {
+			return strings.Compare(a.Host, host)
+		})
+		switch _, notAddress := netip.ParseAddr(host); {
+		case len(host) > maxHostBytes || !aliasForm.MatchString(host) || notAddress == nil:
+			return fmt.Errorf("%.80q is not a host name", host)
+		case host == "localhost" || strings.HasSuffix(host, ".svc.dc"):
+			return fmt.Errorf("%s has a meaning already", host)
+		case twice:
+			return fmt.Errorf("%s is given twice", host)
+		}
+		s.Hosts = slices.Insert(s.Hosts, at, Alias{host, job})
+		return checkName(job)
+	}
+	return value{mapForm, set, func() (all []string) {
+		for _, a := range s.Hosts {
+			all = append(all, a.Host+"="+a.Job)
+		}
+		return all
+	}}
+}
+
+func (s *Spec) expose() value {
+	return scalar(textForm, &s.ExposeAll, func(v string) (bool, error) {
+		if v != "ports" && v != "all" {
+			return false, fmt.Errorf("%.60q is neither ports nor all", v)
+		}
+		return v == "all", nil
+	}, func(all bool) string { return map[bool]string{true: "all", false: "ports"}[all] })
+}
+
 func (p *parser) checkNetwork() error {
-	switch s := p.spec; {
+	s := p.spec
+	switch {
 	case s.Private && s.Host:
 		return refuse(p.seen["network"], "a private network needs a sandbox: leave out host")
 	case !s.Private && len(s.Connect) > 0:
 		return refuse(p.seen["connect"], "connect needs network: private; other tasks can connect to any address")
 	case !s.Private && len(s.Accept) > 0:
 		return refuse(p.seen["accept"], "accept needs network: private; anybody can connect to other tasks")
-	case len(s.Accept) > 0 && (!s.Kind.Endless() || len(s.Ports) == 0):
+	case !s.Private && len(s.Hosts) > 0:
+		return refuse(p.seen["hosts"], "hosts needs network: private; other tasks use NAME.svc.dc")
+	case !s.Private && s.ExposeAll:
+		return refuse(p.seen["expose"], "expose needs network: private; all ports of other tasks can be reached")
+	case !s.Private && len(s.Publish) > 0:
+		return refuse(p.seen["publish"], "publish needs network: private; the ports of other tasks are the node's")
+	case !s.Private && s.Egress:
+		return refuse(p.seen["egress"], "egress needs network: private; other tasks can connect to any address")
+	case s.ExposeAll && !s.Kind.Endless():
+		return refuse(p.seen["expose"], "expose needs a service: add type: service")
+	case len(s.Accept) > 0 && (!s.Kind.Endless() || len(s.Ports) == 0 && !s.ExposeAll):
 		return refuse(p.seen["accept"], "accept needs a service with a port: add type: service and ports: {http: 8000}")
-	case s.Private && s.Kind.Endless() && len(s.Ports) > 0 && len(s.Accept) == 0 && s.Metrics == "":
+	case s.Private && s.Kind.Endless() && len(s.Ports) > 0 && len(s.Accept)+len(s.Publish)+len(s.Ingress) == 0 &&
+		s.Metrics == "":
 		p.warn(p.seen["network"], "no job can connect to this service; name those that may in accept")
+	}
+	for _, a := range s.Hosts {
+		if a.Job != s.Name && !slices.ContainsFunc(s.Connect, func(item string) bool { return peerName(item) == a.Job }) {
+			return refuse(p.seen["hosts"], "hosts: %s: %s is neither in connect nor the name of this job", a.Host, a.Job)
+		}
+	}
+	for _, port := range s.Publish {
+		if s.Port(port.Name) < 0 {
+			return refuse(p.seen["publish"], "publish needs its port: add ports: {%s: 8000}", port.Name)
+		}
 	}
 	return nil
 }

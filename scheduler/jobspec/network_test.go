@@ -39,6 +39,28 @@ func TestPrivateNetworks(t *testing.T) {
 		{text: private + "connect: ['db:80']", want: dc.Invalid, says: "lowercase letters"},
 		{text: private + "connect: [/db]", want: dc.Invalid, says: "not the name of a user"},
 		{text: private + "connect: [a/b/c]", want: dc.Invalid, says: "lowercase letters"},
+		{text: private + "name: w\nconnect: [a/s-db]\nhosts: {web: w, DB: s-db}", says: "hosts: {db: s-db, web: w}\n"},
+		{text: private + "hosts: {db: s-db}", want: dc.Invalid, says: "neither in connect nor"},
+		{text: private + "name: w\nhosts: {localhost: w}", want: dc.Invalid, says: "has a meaning"},
+		{text: private + "name: w\nhosts: {'a b': w}", want: dc.Invalid, says: "not a host name"},
+		{text: private + "name: w\nhosts: {a: w, A: w}", want: dc.Invalid, says: "given twice"},
+		{text: private + "type: service\nexpose: all\naccept: [web]\negress: true", says: "expose: all\negress: true\n"},
+		{text: private + "expose: all", want: dc.Invalid, says: "expose needs a service"},
+		{text: "command: [a]\negress: true", want: dc.Invalid, says: "egress needs network: private"},
+		{text: server + "publish: {http: 8080}", says: "publish: {http: 8080}\n"},
+		{text: server + "publish: {db: 0}", want: dc.Invalid, says: "publish needs its port"},
+		{text: server + "ingress: {host: Shop.example}", says: "ingress: [{host: shop.example, path: /}]\n"},
+		{
+			text: server + "ingress: [b.example:http/api/, {host: a.example, secret: tls}]",
+			says: "ingress: [{host: a.example, path: /, secret: tls}, {host: b.example, path: /api, port: http}]\n",
+		},
+		{text: server + "ingress: {path: /}", want: dc.Invalid, says: "needs a host"},
+		{text: server + "ingress: {host: '*.example'}", want: dc.Invalid, says: "not a host name"},
+		{text: server + "ingress: {host: a, path: /b/../c}", want: dc.Invalid, says: "not a plain path"},
+		{text: server + "ingress: {host: a, prot: b}", want: dc.Invalid, says: `did you mean "port"`},
+		{text: server + "ingress: {host: a, port: b}", want: dc.Invalid, says: "ingress needs its port"},
+		{text: server + "ingress: [a, a/]", want: dc.Invalid, says: "a/ is given twice"},
+		{text: "command: [a]\nports: {http: 0}\ningress: a", want: dc.Invalid, says: "only for the types"},
 		{text: private + "connect: [" + many + "]", want: dc.Invalid, says: "MaxConnect"},
 	} {
 		sub, err := Read([]byte(tc.text), tc.gate)
@@ -53,6 +75,14 @@ func TestPrivateNetworks(t *testing.T) {
 	s := read(t, server).Spec
 	if len(s.StaticPorts()) > 0 || !slices.Contains(s.Requires(), Constraint{SandboxLabel, "==", "true"}) {
 		t.Errorf("a private service reserves the host's ports %v, and requires %v", s.StaticPorts(), s.Requires())
+	}
+	if got := read(t, server+"publish: {http: 8080}").Spec.StaticPorts(); !slices.Equal(got, []uint32{8080}) {
+		t.Errorf("a service that publishes port 8080 reserves %v", got)
+	}
+	for _, key := range []string{"hosts: {a: a}", "expose: all", "publish: {http: 0}", "egress: true", "ingress: a"} {
+		if err := read(t, server+"name: a\n"+key).CheckFormat013(shut); !errors.Is(err, dc.Unsupported) {
+			t.Errorf("%s before the upgrade is finalized: %v", key, err)
+		}
 	}
 	// A key that is printed unasked would change the digest of every service, and restart it at its next update.
 	if got := string(read(t, "command: [a]\nnetwork: host").Text); strings.Contains(got, "network") {

@@ -141,7 +141,7 @@ func (p *parser) setLine(where at, k *key, line string) error {
 	switch {
 	case k.form == commandForm && !isStageCommand(k.name):
 		items = []string{"/bin/sh", "-c", line}
-	case k.form == listForm, k.form == volumesForm, k.form == mapForm && k.name != "env":
+	case k.form == listForm, k.form == volumesForm, k.form == routesForm, k.form == mapForm && k.name != "env":
 		items = strings.Split(strings.ReplaceAll(line, ", ", ","), ",")
 	}
 	if k.name == "after" {

@@ -47,7 +47,13 @@ func (k *key) schema() object {
 	case k.name == "disconnected":
 		o["enum"], o["default"] = []string{"kill", "keep"}, items[0]
 	case k.form == volumesForm:
-		o["type"], o["additionalProperties"] = []string{"object", "array", "string"}, volumesSchema()
+		o["type"], o["additionalProperties"] = []string{"object", "array", "string"}, fieldsSchema(new(Volume).fields())
+	case k.form == routesForm:
+		route := fieldsSchema(new(Route).fields())
+		delete(o, "type")
+		o["anyOf"] = []object{route, {"type": "array", "items": route}}
+	case k.name == "expose":
+		o["enum"], o["default"] = []string{"ports", "all"}, items[0]
 	case k.name == "time" || k.name == "array" || k.name == "user" || k.name == "stop-signal":
 		o["type"] = []string{"string", "integer"}
 	case k.form == numberForm || k.form == flagForm:

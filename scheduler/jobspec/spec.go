@@ -53,6 +53,12 @@ type Spec struct {
 	Private         bool     // tasks have a network of their own
 	Connect, Accept []string // the services that they reach, and the jobs that reach them
 
+	Hosts     []Alias // sorted by host name
+	ExposeAll bool    // the jobs in Accept reach every TCP port
+	Publish   []Port  // names in Ports, with the numbers that they have on the node
+	Egress    bool
+	Ingress   []Route // sorted by host and path
+
 	Workdir               string
 	Stdin, Stdout, Stderr string // file name patterns: see [Spec.Path]
 	Append                bool
@@ -137,8 +143,12 @@ func (s *Spec) Port(name string) int {
 
 // StaticPorts are those of the host that the spec gives a number.
 func (s *Spec) StaticPorts() (ports []uint32) {
-	for _, p := range s.Ports {
-		if p.Number != 0 && !s.Private {
+	onHost := s.Ports
+	if s.Private {
+		onHost = s.Publish
+	}
+	for _, p := range onHost {
+		if p.Number != 0 {
 			ports = append(ports, uint32(p.Number))
 		}
 	}

@@ -38,6 +38,9 @@ type Submission struct {
 // keys013 are the keys that release 0.12 cannot read.
 var keys013 = []string{"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected"}
 
+// networkKeys013 are further ones.
+var networkKeys013 = []string{"hosts", "expose", "publish", "egress", "ingress"}
+
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
 func Read(text []byte, format012 dc.Gate) (*Submission, error) {
@@ -68,7 +71,7 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if shut != nil && kept.newer != "" {
 		return nil, dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", cmp.Or(p.newer, kept.newer), shut)
 	}
-	for _, name := range keys013 {
+	for _, name := range slices.Concat(keys013, networkKeys013) {
 		if _, said := kept.seen[name]; said {
 			sub.Key013, sub.Key013Line = name, p.seen[name].line
 		}

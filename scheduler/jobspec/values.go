@@ -28,6 +28,7 @@ const (
 	commandForm // a list, or a line for the shell
 	mapForm     // its items are NAME=VALUE
 	volumesForm // a mapping of mappings: set takes the short form of an item, and get gives YAML
+	routesForm  // a mapping or a list of them; set and get are as for volumesForm
 )
 
 // A value reads and writes one field. Of lists and mappings set takes one item and get gives all.
@@ -147,14 +148,14 @@ func (s *Spec) input() value {
 	return list(listForm, &s.Input, func(v string) (string, error) { return v, checkDataPath(v) }, same)
 }
 
-func (s *Spec) ports() value {
-	return list(mapForm, &s.Ports, func(v string) (Port, error) {
+func portList(ports *[]Port) value {
+	return list(mapForm, ports, func(v string) (Port, error) {
 		name, digits, _ := strings.Cut(v, "=")
 		n, err := parseInt(cmp.Or(digits, "0"), 0, dc.FirstDynamicPort-1)
 		switch {
-		case slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Name == name || n != 0 && p.Number == n }):
+		case slices.ContainsFunc(*ports, func(p Port) bool { return p.Name == name || n != 0 && p.Number == n }):
 			err = fmt.Errorf("%s: the name or the number is given twice", v)
-		case len(s.Ports) == MaxPorts:
+		case len(*ports) == MaxPorts:
 			err = fmt.Errorf("more than %d (MaxPorts)", MaxPorts)
 		}
 		return Port{name, n}, cmp.Or(checkPortName(name), err)

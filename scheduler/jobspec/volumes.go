@@ -97,15 +97,7 @@ func (v *Volume) fields() []key {
 	}
 }
 
-func (v Volume) yaml() string {
-	var said []string
-	for _, f := range v.fields() {
-		if text := f.get()[0]; text != "" && (f.form != flagForm || text == "true") {
-			said = append(said, f.name+": "+quote(text))
-		}
-	}
-	return quote(v.Target) + ": {" + strings.Join(said, ", ") + "}"
-}
+func (v Volume) yaml() string { return quote(v.Target) + ": " + flowFields(v.fields()) }
 
 // setVolumes reads the mapping of targets to their fields, or to the short form.
 func (p *parser) setVolumes(k *key, m *yaml.Node) error {
@@ -129,31 +121,8 @@ func (p *parser) setVolumes(k *key, m *yaml.Node) error {
 
 func (p *parser) setVolume(target, m *yaml.Node) error {
 	v := Volume{Target: target.Value}
-	var names, said []string
-	fields := v.fields()
-	for _, f := range fields {
-		names = append(names, f.name)
-	}
-	for pair := range slices.Chunk(m.Content, 2) {
-		name, n := pair[0].Value, pair[1]
-		var err error
-		switch i := slices.Index(names, name); {
-		case i < 0:
-			err = fmt.Errorf("unknown key; %s", suggest(name, names))
-		case slices.Contains(said, name):
-			err = errors.New("given twice")
-		case n.Kind != yaml.ScalarNode || isNull(n) || n.Value == "":
-			err = errors.New("want a single value")
-		case n.Tag == "!!bool" && fields[i].form == flagForm:
-			err = fields[i].set(strings.ToLower(n.Value))
-		default:
-			p.checkTag("volumes", n)
-			err = fields[i].set(n.Value)
-		}
-		if err != nil {
-			return refuse(place(pair[0]), "volumes: %.80s: %.40s: %v", v.Target, name, err)
-		}
-		said = append(said, name)
+	if err := p.setFields("volumes", fmt.Sprintf("volumes: %.80s", v.Target), v.fields(), m); err != nil {
+		return err
 	}
 	if err := p.spec.addVolume(v); err != nil {
 		return refuse(place(target), "volumes: %v", err)
@@ -264,12 +233,4 @@ func (s *Spec) mountsAllow(v Volume) bool {
 		}
 	}
 	return len(s.Mounts) == 0
-}
-
-func volumesSchema() object {
-	fields := object{}
-	for _, f := range new(Volume).fields() {
-		fields[f.name] = f.schema()
-	}
-	return object{"type": []string{"object", "string"}, "additionalProperties": false, "properties": fields}
 }

@@ -92,6 +92,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 		return p.setLine(place(v), k, v.Value)
 	case k.form < listForm:
 		return refuse(place(v), "%s: want a single value", name)
+	case k.form == routesForm:
+		return p.setRoutes(k, v)
 	case v.Kind == yaml.SequenceNode:
 		return p.setItems(k, v, 1)
 	case v.Kind == yaml.MappingNode && k.form == mapForm:
@@ -205,7 +207,7 @@ func flow(f form, items []string) string {
 			items[i] = quote(name) + ": " + quote(v)
 		case commandForm:
 			items[i] = strconv.Quote(item)
-		case volumesForm:
+		case volumesForm, routesForm:
 		default:
 			items[i] = quote(item)
 		}
@@ -213,7 +215,7 @@ func flow(f form, items []string) string {
 	switch f {
 	case mapForm, volumesForm:
 		return "{" + strings.Join(items, ", ") + "}"
-	case listForm, commandForm:
+	case listForm, commandForm, routesForm:
 		return "[" + strings.Join(items, ", ") + "]"
 	}
 	return items[0]
