@@ -70,7 +70,7 @@ func (r *round) survey(d *demand) (s survey) {
 		case stays && r.byID[t.Node].Draining && !r.keepsPinned(d, t):
 			s.draining = append(s.draining, t)
 		}
-		if r.standsBy(j, t, holders) {
+		if finished := !j.Due(t) && !t.Active(); finished || r.standsBy(j, t, holders) {
 			continue
 		}
 		well := stays && t.ReadyMs != 0

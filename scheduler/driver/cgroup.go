@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -215,7 +216,10 @@ func (g group) create(s *jobspec.Spec) (note string, err error) {
 	if err := makeReadable(g.dirs()...); err != nil {
 		return "", err
 	}
-	milli, bytes := s.Need[work.CPU], s.Need[work.Memory]*dc.MiB
+	milli, bytes := s.Need[work.CPU], s.MemoryLimit()*dc.MiB
+	if bytes < 0 {
+		bytes = math.MaxInt64 // the kernel takes it for no limit
+	}
 	if s.Preemptible {
 		milli = 0
 	}
@@ -232,6 +236,11 @@ func (g group) create(s *jobspec.Spec) (note string, err error) {
 	} {
 		if set(g.V1[l.controller], l.v1, l.inV1) != nil && set(g.V2, l.v2, l.inV2) != nil && !l.optional {
 			missing = append(missing, l.controller)
+		}
+	}
+	if micros := s.Limit[work.CPU] * 100; micros > 0 { // in each period of 100 ms
+		if set(g.V1["cpu"], "cpu.cfs_quota_us", micros) != nil && set(g.V2, "cpu.max", micros) != nil {
+			missing = append(missing, "cpu-limit")
 		}
 	}
 	if len(missing) > 0 {

@@ -95,7 +95,7 @@ func (p *Process) contain(ctx context.Context) error {
 func (p *Process) secretsFile() (int, error) {
 	t, named := p.Task(), map[string][]byte{}
 	for _, name := range t.Spec.Secrets {
-		named[name] = t.Secrets[name]
+		named[t.Spec.SecretFile(name)] = t.Secrets[name]
 	}
 	t.Secrets = nil
 	return shim.MemoryFile(named)

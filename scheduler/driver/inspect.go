@@ -69,7 +69,7 @@ func (d *Driver) KeptAttempts(prefix string) (attempts []*work.Attempt) {
 func (p *Process) RuntimeStacks(ctx context.Context, of inspect.Process) ([]inspect.Stack, error) {
 	// Beside the task, jstack could neither see an image's files nor connect to a contained JVM.
 	inside := of.Runtime == inspect.Java && (p.Contained || p.Runtime != nil)
-	switch limit := p.Task().Spec.Need[work.Memory] * dc.MiB; {
+	switch limit := p.Task().Spec.MemoryLimit() * dc.MiB; {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case of.Runtime == inspect.Java && p.FreezeState().Frozen:

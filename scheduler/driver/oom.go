@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
 )
@@ -86,7 +87,11 @@ func (p *Process) checkMemory() {
 func (p *Process) ranOutOfMemory() bool { return chans.Closed(p.oom.killed) }
 
 func (p *Process) oomReason(subject string) string {
-	return subject + " " + work.RanOutOfMemory + ": its limit is " + work.Memory.Format(p.Task().Spec.Need[work.Memory])
+	limit := p.Task().Spec.MemoryLimit()
+	if limit == jobspec.NoLimit {
+		return subject + " " + work.RanOutOfMemory + ": its node had none left"
+	}
+	return subject + " " + work.RanOutOfMemory + ": its limit is " + work.Memory.Format(limit)
 }
 
 // OOMNote describes the OOM kill of a task that goes on or has succeeded. It is empty if there was none.

@@ -111,7 +111,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	several := s.Count > 1 || s.MapReduce.Enabled
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
-		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
+		Expendable: s.Preemptible || s.ExceedsMemory(), Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
 		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets)+len(s.Volumes) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 	}}
@@ -208,7 +208,7 @@ var variable = regexp.MustCompile(`\$(\w+|\{\w+\})`)
 
 // expand replaces $NAME in a command, where the task has such a variable and no shell is going to.
 func (p *Process) expand(command []string) (words []string) {
-	if len(command) > 2 && command[1] == "-c" && strings.HasSuffix(command[0], "sh") {
+	if p.Task().Spec.Verbatim || len(command) > 2 && command[1] == "-c" && strings.HasSuffix(command[0], "sh") {
 		return command
 	}
 	for _, word := range command {

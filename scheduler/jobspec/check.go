@@ -19,6 +19,8 @@ const DataPath = "/dc/data/"
 var (
 	nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$`)
 	envForm  = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+	// Shells drop variables with dots and dashes, but images read them, as in discovery.type=single-node.
+	wideEnvForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
 
 	checkLabel    = matching(`^[A-Za-z_][A-Za-z0-9_./-]*$`, "a label")
 	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: lowercase letters, digits and underscores")
@@ -109,7 +111,7 @@ func (p *parser) check() error {
 			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
 		}
 	}
-	if err := p.checkSecrets(); err != nil {
+	if err := cmp.Or(p.checkSecrets(), p.checkLimits(), p.checkRestart()); err != nil {
 		return err
 	}
 	p.checkOverridden("count", s.Count)

@@ -64,6 +64,10 @@ type Spec struct {
 	Append                bool
 	Slurm                 bool // tasks get [Spec.SlurmEnv]
 
+	Verbatim    bool              // $NAME in commands is not expanded
+	SecretFiles map[string]string // by name in Secrets, its file in /run/secrets if that is called otherwise
+	Limit       work.Amount       // of CPU and memory; 0 for the default; see [Spec.MemoryLimit]
+
 	Need        work.Amount
 	OOMFail     bool // see [Spec.FailsOnOOM]
 	Pids        int
@@ -120,6 +124,7 @@ type Update struct {
 
 // Restart says when and where a task that has failed runs again.
 type Restart struct {
+	On            work.Shape_Restart
 	Attempts      int
 	Within, Delay time.Duration
 }
@@ -181,7 +186,7 @@ func (s *Spec) Shape() *work.Shape {
 	shape := &work.Shape{
 		Kind: s.Kind, Count: uint32(s.Count), Need: s.Need.Slice(), Ports: s.StaticPorts(), Preemptible: s.Preemptible, Retries: uint32(s.Retries),
 		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
-		HealthyMs: s.Update.Healthy.Milliseconds(),
+		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On,
 	}
 	if s.MapReduce.Enabled {
 		shape.Stages = &work.Stages{Reducers: uint32(s.MapReduce.Reducers)}

@@ -36,7 +36,10 @@ type Submission struct {
 }
 
 // keys013 are the keys that release 0.12 cannot read.
-var keys013 = []string{"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected"}
+var keys013 = []string{
+	"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected",
+	"expand", "cpu-limit", "memory-limit", "restart.on",
+}
 
 // networkKeys013 are further ones.
 var networkKeys013 = []string{"hosts", "expose", "publish", "egress", "ingress"}
@@ -76,6 +79,9 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 			sub.Key013, sub.Key013Line = name, p.seen[name].line
 		}
 	}
+	if key := kept.spec.value013(); key != "" {
+		sub.Key013, sub.Key013Line = key, p.seen[key].line
+	}
 	if kept.unitBLine != 0 {
 		sub.UnitBLine = p.unitBLine
 	}
@@ -83,6 +89,19 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
 	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
 	return sub, nil
+}
+
+// value013 names a key of release 0.12 whose value that release cannot read.
+func (s *Spec) value013() string {
+	for name := range s.Env {
+		if !envForm.MatchString(name) {
+			return "env"
+		}
+	}
+	if len(s.SecretFiles) > 0 {
+		return "secrets"
+	}
+	return ""
 }
 
 // CheckFormat013 refuses a spec that release 0.12 cannot read while the gate of 0.13 is shut.

@@ -83,6 +83,16 @@ func boolean(p *bool) value {
 	}, strconv.FormatBool)
 }
 
+// negated is a flag that is true by default.
+func negated(p *bool) value {
+	set := func(v string) error {
+		err := boolean(p).set(v)
+		*p = !*p
+		return err
+	}
+	return value{flagForm, set, func() []string { return []string{strconv.FormatBool(!*p)} }}
+}
+
 func script(p *string) value {
 	return scalar(textForm, p, func(v string) (string, error) { return unixLines(v), checkScript(v) }, same)
 }
@@ -165,7 +175,7 @@ func portList(ports *[]Port) value {
 func (s *Spec) env() value {
 	set := func(v string) error {
 		name, value, ok := strings.Cut(v, "=")
-		if !ok || !envForm.MatchString(name) {
+		if !ok || !wideEnvForm.MatchString(name) {
 			return fmt.Errorf("%q is not NAME=VALUE", v)
 		}
 		s.Env[name] = value

@@ -74,7 +74,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		c.Version.AnyLocal = spec.HasLocalVolume() && s.cfg.mayBeAnybody(by.Principal)
 		c.Version.Delegation = delegation
 	}
-	if err := t.admitName(ctx, p, c); err != nil {
+	if err := cmp.Or(t.admitName(ctx, p, c), t.admitMemoryLimit(ctx, p.UID, spec)); err != nil {
 		return nil, err
 	}
 	if err := t.digestSubject(c); err != nil {

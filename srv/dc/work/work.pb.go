@@ -237,6 +237,56 @@ func (Dependency_On) EnumDescriptor() ([]byte, []int) {
 	return file_work_proto_rawDescGZIP(), []int{5, 0}
 }
 
+// Restart says after which ends a service's task runs again. It is set behind the gate of 0.13.
+type Shape_Restart int32
+
+const (
+	Shape_EXIT    Shape_Restart = 0
+	Shape_FAILURE Shape_Restart = 1
+	Shape_NEVER   Shape_Restart = 2
+)
+
+// Enum value maps for Shape_Restart.
+var (
+	Shape_Restart_name = map[int32]string{
+		0: "EXIT",
+		1: "FAILURE",
+		2: "NEVER",
+	}
+	Shape_Restart_value = map[string]int32{
+		"EXIT":    0,
+		"FAILURE": 1,
+		"NEVER":   2,
+	}
+)
+
+func (x Shape_Restart) Enum() *Shape_Restart {
+	p := new(Shape_Restart)
+	*p = x
+	return p
+}
+
+func (x Shape_Restart) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Shape_Restart) Descriptor() protoreflect.EnumDescriptor {
+	return file_work_proto_enumTypes[4].Descriptor()
+}
+
+func (Shape_Restart) Type() protoreflect.EnumType {
+	return &file_work_proto_enumTypes[4]
+}
+
+func (x Shape_Restart) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Shape_Restart.Descriptor instead.
+func (Shape_Restart) EnumDescriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{6, 0}
+}
+
 type Task_State int32
 
 const (
@@ -279,11 +329,11 @@ func (x Task_State) String() string {
 }
 
 func (Task_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[4].Descriptor()
+	return file_work_proto_enumTypes[5].Descriptor()
 }
 
 func (Task_State) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[4]
+	return &file_work_proto_enumTypes[5]
 }
 
 func (x Task_State) Number() protoreflect.EnumNumber {
@@ -347,11 +397,11 @@ func (x Task_Cause) String() string {
 }
 
 func (Task_Cause) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[5].Descriptor()
+	return file_work_proto_enumTypes[6].Descriptor()
 }
 
 func (Task_Cause) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[5]
+	return &file_work_proto_enumTypes[6]
 }
 
 func (x Task_Cause) Number() protoreflect.EnumNumber {
@@ -429,11 +479,11 @@ func (x Control_Verb) String() string {
 }
 
 func (Control_Verb) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[6].Descriptor()
+	return file_work_proto_enumTypes[7].Descriptor()
 }
 
 func (Control_Verb) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[6]
+	return &file_work_proto_enumTypes[7]
 }
 
 func (x Control_Verb) Number() protoreflect.EnumNumber {
@@ -502,11 +552,11 @@ func (x Decision_What) String() string {
 }
 
 func (Decision_What) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[7].Descriptor()
+	return file_work_proto_enumTypes[8].Descriptor()
 }
 
 func (Decision_What) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[7]
+	return &file_work_proto_enumTypes[8]
 }
 
 func (x Decision_What) Number() protoreflect.EnumNumber {
@@ -557,11 +607,11 @@ func (x Outcome_What) String() string {
 }
 
 func (Outcome_What) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[8].Descriptor()
+	return file_work_proto_enumTypes[9].Descriptor()
 }
 
 func (Outcome_What) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[8]
+	return &file_work_proto_enumTypes[9]
 }
 
 func (x Outcome_What) Number() protoreflect.EnumNumber {
@@ -618,11 +668,11 @@ func (x Look_At) String() string {
 }
 
 func (Look_At) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[9].Descriptor()
+	return file_work_proto_enumTypes[10].Descriptor()
 }
 
 func (Look_At) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[9]
+	return &file_work_proto_enumTypes[10]
 }
 
 func (x Look_At) Number() protoreflect.EnumNumber {
@@ -670,11 +720,11 @@ func (x LocalVolume_State) String() string {
 }
 
 func (LocalVolume_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_work_proto_enumTypes[10].Descriptor()
+	return file_work_proto_enumTypes[11].Descriptor()
 }
 
 func (LocalVolume_State) Type() protoreflect.EnumType {
-	return &file_work_proto_enumTypes[10]
+	return &file_work_proto_enumTypes[11]
 }
 
 func (x LocalVolume_State) Number() protoreflect.EnumNumber {
@@ -1332,6 +1382,7 @@ type Shape struct {
 	Effective     uint32                 `protobuf:"varint,13,opt,name=effective,proto3" json:"effective,omitempty"` // set by the machine: see Job
 	HealthyMs     int64                  `protobuf:"varint,14,opt,name=healthy_ms,json=healthyMs,proto3" json:"healthy_ms,omitempty"`
 	Stages        *Stages                `protobuf:"bytes,15,opt,name=stages,proto3" json:"stages,omitempty"` // only its reducers are set
+	Restart       Shape_Restart          `protobuf:"varint,20,opt,name=restart,proto3,enum=dc.work.v1.Shape_Restart" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1469,6 +1520,13 @@ func (x *Shape) GetStages() *Stages {
 		return x.Stages
 	}
 	return nil
+}
+
+func (x *Shape) GetRestart() Shape_Restart {
+	if x != nil {
+		return x.Restart
+	}
+	return Shape_EXIT
 }
 
 // Stages number the tasks of a map/reduce job. Task 0 plans. Then come a task for each split, one for each reducer, one
@@ -4573,7 +4631,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\xc8\x03\n" +
+	"\x05ENDED\x10\x02\"\xaa\x04\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -4591,7 +4649,12 @@ const file_work_proto_rawDesc = "" +
 	"\teffective\x18\r \x01(\rR\teffective\x12\x1d\n" +
 	"\n" +
 	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\x12*\n" +
-	"\x06stages\x18\x0f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\"V\n" +
+	"\x06stages\x18\x0f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x123\n" +
+	"\arestart\x18\x14 \x01(\x0e2\x19.dc.work.v1.Shape.RestartR\arestart\"+\n" +
+	"\aRestart\x12\b\n" +
+	"\x04EXIT\x10\x00\x12\v\n" +
+	"\aFAILURE\x10\x01\x12\t\n" +
+	"\x05NEVER\x10\x02\"V\n" +
 	"\x06Stages\x12\x16\n" +
 	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
 	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
@@ -4963,129 +5026,131 @@ func file_work_proto_rawDescGZIP() []byte {
 	return file_work_proto_rawDescData
 }
 
-var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
+var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
 var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
 	(Job_Update)(0),        // 2: dc.work.v1.Job.Update
 	(Dependency_On)(0),     // 3: dc.work.v1.Dependency.On
-	(Task_State)(0),        // 4: dc.work.v1.Task.State
-	(Task_Cause)(0),        // 5: dc.work.v1.Task.Cause
-	(Control_Verb)(0),      // 6: dc.work.v1.Control.Verb
-	(Decision_What)(0),     // 7: dc.work.v1.Decision.What
-	(Outcome_What)(0),      // 8: dc.work.v1.Outcome.What
-	(Look_At)(0),           // 9: dc.work.v1.Look.At
-	(LocalVolume_State)(0), // 10: dc.work.v1.LocalVolume.State
-	(*Job)(nil),            // 11: dc.work.v1.Job
-	(*Health)(nil),         // 12: dc.work.v1.Health
-	(*Freeze)(nil),         // 13: dc.work.v1.Freeze
-	(*Owner)(nil),          // 14: dc.work.v1.Owner
-	(*Signal)(nil),         // 15: dc.work.v1.Signal
-	(*Dependency)(nil),     // 16: dc.work.v1.Dependency
-	(*Shape)(nil),          // 17: dc.work.v1.Shape
-	(*Stages)(nil),         // 18: dc.work.v1.Stages
-	(*Version)(nil),        // 19: dc.work.v1.Version
-	(*Task)(nil),           // 20: dc.work.v1.Task
-	(*Sealed)(nil),         // 21: dc.work.v1.Sealed
-	(*Span)(nil),           // 22: dc.work.v1.Span
-	(*Tasks)(nil),          // 23: dc.work.v1.Tasks
-	(*Node)(nil),           // 24: dc.work.v1.Node
-	(*Event)(nil),          // 25: dc.work.v1.Event
-	(*Events)(nil),         // 26: dc.work.v1.Events
-	(*Quota)(nil),          // 27: dc.work.v1.Quota
-	(*Settings)(nil),       // 28: dc.work.v1.Settings
-	(*Control)(nil),        // 29: dc.work.v1.Control
-	(*Plan)(nil),           // 30: dc.work.v1.Plan
-	(*Placement)(nil),      // 31: dc.work.v1.Placement
-	(*Eviction)(nil),       // 32: dc.work.v1.Eviction
-	(*Decision)(nil),       // 33: dc.work.v1.Decision
-	(*Outcome)(nil),        // 34: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 35: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 36: dc.work.v1.Orders
-	(*Assignment)(nil),     // 37: dc.work.v1.Assignment
-	(*Allocation)(nil),     // 38: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 39: dc.work.v1.Endpoint
-	(*Load)(nil),           // 40: dc.work.v1.Load
-	(*Attempt)(nil),        // 41: dc.work.v1.Attempt
-	(*Look)(nil),           // 42: dc.work.v1.Look
-	(*Sight)(nil),          // 43: dc.work.v1.Sight
-	(*Usage)(nil),          // 44: dc.work.v1.Usage
-	(*Exec)(nil),           // 45: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 46: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 47: dc.work.v1.Delegation
-	(*Placed)(nil),         // 48: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 49: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 50: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 51: dc.work.v1.LocalVolume
-	nil,                    // 52: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 53: dc.work.v1.Version.Near
-	nil,                    // 54: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),     // 55: dc.work.v1.Sight.File
-	nil,                    // 56: dc.work.v1.Placed.MountsEntry
+	(Shape_Restart)(0),     // 4: dc.work.v1.Shape.Restart
+	(Task_State)(0),        // 5: dc.work.v1.Task.State
+	(Task_Cause)(0),        // 6: dc.work.v1.Task.Cause
+	(Control_Verb)(0),      // 7: dc.work.v1.Control.Verb
+	(Decision_What)(0),     // 8: dc.work.v1.Decision.What
+	(Outcome_What)(0),      // 9: dc.work.v1.Outcome.What
+	(Look_At)(0),           // 10: dc.work.v1.Look.At
+	(LocalVolume_State)(0), // 11: dc.work.v1.LocalVolume.State
+	(*Job)(nil),            // 12: dc.work.v1.Job
+	(*Health)(nil),         // 13: dc.work.v1.Health
+	(*Freeze)(nil),         // 14: dc.work.v1.Freeze
+	(*Owner)(nil),          // 15: dc.work.v1.Owner
+	(*Signal)(nil),         // 16: dc.work.v1.Signal
+	(*Dependency)(nil),     // 17: dc.work.v1.Dependency
+	(*Shape)(nil),          // 18: dc.work.v1.Shape
+	(*Stages)(nil),         // 19: dc.work.v1.Stages
+	(*Version)(nil),        // 20: dc.work.v1.Version
+	(*Task)(nil),           // 21: dc.work.v1.Task
+	(*Sealed)(nil),         // 22: dc.work.v1.Sealed
+	(*Span)(nil),           // 23: dc.work.v1.Span
+	(*Tasks)(nil),          // 24: dc.work.v1.Tasks
+	(*Node)(nil),           // 25: dc.work.v1.Node
+	(*Event)(nil),          // 26: dc.work.v1.Event
+	(*Events)(nil),         // 27: dc.work.v1.Events
+	(*Quota)(nil),          // 28: dc.work.v1.Quota
+	(*Settings)(nil),       // 29: dc.work.v1.Settings
+	(*Control)(nil),        // 30: dc.work.v1.Control
+	(*Plan)(nil),           // 31: dc.work.v1.Plan
+	(*Placement)(nil),      // 32: dc.work.v1.Placement
+	(*Eviction)(nil),       // 33: dc.work.v1.Eviction
+	(*Decision)(nil),       // 34: dc.work.v1.Decision
+	(*Outcome)(nil),        // 35: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 36: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 37: dc.work.v1.Orders
+	(*Assignment)(nil),     // 38: dc.work.v1.Assignment
+	(*Allocation)(nil),     // 39: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 40: dc.work.v1.Endpoint
+	(*Load)(nil),           // 41: dc.work.v1.Load
+	(*Attempt)(nil),        // 42: dc.work.v1.Attempt
+	(*Look)(nil),           // 43: dc.work.v1.Look
+	(*Sight)(nil),          // 44: dc.work.v1.Sight
+	(*Usage)(nil),          // 45: dc.work.v1.Usage
+	(*Exec)(nil),           // 46: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 47: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 48: dc.work.v1.Delegation
+	(*Placed)(nil),         // 49: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 50: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 51: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 52: dc.work.v1.LocalVolume
+	nil,                    // 53: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 54: dc.work.v1.Version.Near
+	nil,                    // 55: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),     // 56: dc.work.v1.Sight.File
+	nil,                    // 57: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	14, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	52, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	13, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	49, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
-	15, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	16, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	18, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	12, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
+	53, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	50, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	19, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	13, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
 	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	16, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	18, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
-	53, // 15: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	47, // 16: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	4,  // 17: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 18: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	21, // 19: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	22, // 20: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	22, // 21: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	20, // 22: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	54, // 23: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	25, // 24: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	27, // 25: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 26: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	13, // 27: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	49, // 28: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	31, // 29: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	32, // 30: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	33, // 31: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 32: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 33: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 34: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	21, // 35: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	53, // 36: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	37, // 37: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	51, // 38: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	14, // 39: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	15, // 40: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	38, // 41: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	47, // 42: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	49, // 43: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	24, // 44: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	41, // 45: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 46: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	22, // 47: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	55, // 48: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	44, // 49: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	41, // 50: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	14, // 51: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	47, // 52: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	56, // 53: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	50, // 54: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	10, // 55: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	56, // [56:56] is the sub-list for method output_type
-	56, // [56:56] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	17, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	19, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
+	54, // 16: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	48, // 17: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	5,  // 18: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	6,  // 19: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	22, // 20: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	23, // 21: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	23, // 22: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	21, // 23: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	55, // 24: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	26, // 25: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	28, // 26: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	7,  // 27: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	14, // 28: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	50, // 29: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	32, // 30: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	33, // 31: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	34, // 32: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	6,  // 33: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	8,  // 34: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	9,  // 35: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	22, // 36: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	54, // 37: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	38, // 38: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	52, // 39: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	15, // 40: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	16, // 41: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	39, // 42: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	48, // 43: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	50, // 44: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	25, // 45: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	42, // 46: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 47: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	23, // 48: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	56, // 49: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	45, // 50: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	42, // 51: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 52: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	48, // 53: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	57, // 54: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	51, // 55: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 56: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5101,7 +5166,7 @@ func file_work_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
-			NumEnums:      11,
+			NumEnums:      12,
 			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -137,6 +137,7 @@ func (j *openJob) scale(count uint32) error {
 	}
 	j.Count, j.UpdatedMs = count, j.s.Clock()
 	j.tell("scaled", fmt.Sprintf("to %d", count))
+	j.countFinished()
 	j.settle()
 	return nil
 }

@@ -63,7 +63,8 @@ func (j *openJob) settle() {
 	if j.Cleaning() { // the leader ends it
 		return
 	}
-	if !j.Ended() && len(j.Placed) == 0 && (j.Phase == work.Job_STOPPING || j.Kind == work.Job_BATCH && j.Pending() == 0) {
+	finite := j.Kind == work.Job_BATCH || j.Kind == work.Job_SERVICE && j.Finished() > 0
+	if !j.Ended() && len(j.Placed) == 0 && (j.Phase == work.Job_STOPPING || finite && j.Pending() == 0) {
 		j.end()
 	}
 }

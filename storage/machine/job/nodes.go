@@ -149,6 +149,8 @@ func (j *openJob) judge(t *work.Task, what work.Outcome_What) {
 	case what == work.Outcome_LOST && j.Kind != work.Job_EACH:
 		t.Cause, t.NotBeforeMs = work.Task_LOST, t.PlacedMs+lostDelayMs
 	case what == work.Outcome_FAILED && (t.Cause != work.Task_NONE || shape.Together && j.brokenUp()):
+	case j.finishes(t, shape, what):
+		j.finish(t, what)
 	case endless || t.Failures < shape.Retries && what != work.Outcome_LOST:
 		j.backOff(t, shape)
 	default:

@@ -187,6 +187,7 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 	if shape.Effective != j.Effective {
 		j.beginUpdate(shape)
 	}
+	j.countFinished()
 	if j.Version <= dc.MaxJobVersions {
 		return
 	}
@@ -234,6 +235,9 @@ func (j *openJob) rollback(version uint32, reason string) {
 	j.Stable, j.Reason = j.Effective, reason
 	if j.Kind.Endless() {
 		j.Update = work.Job_ROLLING
+	}
+	if j.Finished() > 0 && j.Kind == work.Job_SERVICE {
+		j.settle()
 	}
 }
 

@@ -1,0 +1,41 @@
+package jobspec
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"missingos/srv/dc"
+)
+
+func TestKeysForContainers(t *testing.T) {
+	meanings := []meaning{
+		{"#dc memory-limit=none", "memory-limit: none", ""},
+		{"#dc memory-limit=1G", "memory-limit: 1G", ""},
+		{"#dc cpu-limit=500m", "cpu-limit: 0.5", ""},
+		{"#dc expand=false", "expand: false", ""},
+		{"#dc env=discovery.type=single", "", ""},
+		{"#dc secrets=a,password=shop-password", `secrets: [a, "password=shop-password"]`, ""},
+	}
+	checkMeanings(t, meanings)
+	for _, m := range append(meanings, meaning{head: "#dc type=service restart.on=never"}) {
+		sub := read(t, shebang+m.head)
+		if err := sub.CheckFormat013(func() error { return dc.Unsupported }); !errors.Is(err, dc.Unsupported) {
+			t.Errorf("%s during an upgrade: %v", m.head, err)
+		}
+	}
+	for directives, says := range map[string]string{
+		"memory=1G memory-limit=512M":            "below the 1G",
+		"cpu-limit=1m":                           "less than",
+		"restart.on=never":                       "only for the type service",
+		"type=service restart.on=sometimes":      "not exit, failure or never",
+		"type=service together restart.on=never": "together",
+		"secrets=a=b,a=c":                        "given twice",
+		"secrets=a,a=c":                          "given twice",
+		"secrets=../a=b":                         "invalid secret name",
+	} {
+		if _, err := Parse([]byte(shebang + "#dc " + directives)); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: got %v, want %q", directives, err, says)
+		}
+	}
+}
