@@ -72,7 +72,7 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err := p.openVolumes(ctx); err != nil {
 		return err
 	}
-	config := p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath)))
+	config := p.container(path.Join("/", cmp.Or(t.Spec.ImageWorkdir(), img.Config.WorkingDir, shim.WorkPath)))
 	volumes, err := p.volumeMounts(img.Root)
 	if err != nil {
 		return err

@@ -29,12 +29,13 @@ func inTree(root, name string) string {
 // opens them with the task's permissions, which the shim does not have, and then becomes the command.
 func (p *Process) redirect(root string) {
 	s := p.record.Task.Spec
-	if s.Workdir == "" && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
+	changesDir := s.Workdir != s.ImageWorkdir() // the runtime enters a directory of the image
+	if !changesDir && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
 		return
 	}
 	var steps []string
 	file := func(pattern string) string { return shellQuote(inTree(root, s.Path(pattern, p.instance()))) }
-	if s.Workdir != "" {
+	if changesDir {
 		if s.Script != "" && !path.IsAbs(p.Command[0]) { // the script is out of the owner's reach after cd
 			steps, p.Command = append(steps, "exec 9<"+shellQuote(p.Command[0])), []string{"/dev/fd/9"}
 		}

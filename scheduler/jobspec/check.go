@@ -111,7 +111,7 @@ func (p *parser) check() error {
 			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
 		}
 	}
-	if err := cmp.Or(p.checkSecrets(), p.checkLimits(), p.checkRestart()); err != nil {
+	if err := cmp.Or(p.checkSecrets(), p.checkLimits(), p.checkRestart(), p.checkContainer()); err != nil {
 		return err
 	}
 	p.checkOverridden("count", s.Count)
@@ -130,7 +130,7 @@ func (p *parser) checkOverridden(key string, now int) {
 func (p *parser) checkCheck(section string, c *Check) error {
 	where, said := p.seen[section]
 	switch ways := min(1, len(c.HTTP)) + min(1, len(c.TCP)) + min(1, len(c.Command)); {
-	case !said:
+	case !said, ways == 0 && section == "health" && p.spec.Image != "": // see [Spec.HealthWith]
 	case ways != 1:
 		return refuse(where, "%s needs one of http, tcp and command", section)
 	case len(c.Command) == 0 && p.spec.Port(cmp.Or(c.TCP, c.Port)) < 0:

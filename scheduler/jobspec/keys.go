@@ -51,7 +51,9 @@ func (s *Spec) keys() []key {
 		{"publish", portList(&s.Publish), "NAME: NUMBER, 0 for any; the node's port for a port of a private task"},
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},
 		{"ingress", s.ingress(), "the HTTP requests that the ingress sends here: {host, path, port, secret}, or a list"},
-		{"workdir", text(&s.Workdir, checkWorkdir), "a directory of /dc/data in which a task starts"},
+		{"workdir", text(&s.Workdir, checkAbsolute), "where a task starts: a directory of /dc/data, or of its image"},
+		{"tmpfs", s.tmpfs(), "directories of an image that are empty and in memory"},
+		{"shm", s.shm(), "the size of /dev/shm, which counts as the task's memory"},
 		{"stdin", text(&s.Stdin, checkStream), "a file of /dc/data to read; %a is the index, %j the id, %x the name"},
 		{"stdout", text(&s.Stdout, checkStream), "a file of /dc/data that gets the output in place of the job's log"},
 		{"stderr", text(&s.Stderr, checkStream), "a file of /dc/data that gets the standard error"},
@@ -80,7 +82,10 @@ func (s *Spec) keys() []key {
 		{"distinct", boolean(&s.Distinct), "never two tasks on one node"},
 		{"together", boolean(&s.Together), "all tasks are placed, or none"},
 		{"preemptible", boolean(&s.Preemptible), "use idle reserved capacity, and be killed when it is needed"},
-	}, s.Health.keys("health", "the task is not ready"), s.Live.keys("live", "the task is restarted"), []key{
+	}, s.Health.keys("health", "the task is not ready"), []key{
+		{"health.grace", duration(&s.Health.Grace, 0), "how long failures do not count before the check first passes"},
+		{"health.disable", boolean(&s.NoImageHealth), "ignore the Healthcheck of the image"},
+	}, s.Live.keys("live", "the task is restarted"), []key{
 		{"live.grace", duration(&s.Live.Grace, 0), "how long a task may fail the check before it first passes"},
 		{"update.parallel", number(&s.Update.Parallel, 1, dc.MaxJobTasks), "tasks that are replaced or moved at once"},
 		{"update.canary", number(&s.Update.Canary, 0, dc.MaxJobTasks), "tasks that are replaced first; the others wait for promote"},

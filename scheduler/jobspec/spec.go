@@ -59,6 +59,10 @@ type Spec struct {
 	Egress    bool
 	Ingress   []Route // sorted by host and path
 
+	Tmpfs         []string // sorted paths in the image
+	ShmMiB        int64    // the size of /dev/shm; 0: the kernel's default
+	NoImageHealth bool     // the image's Healthcheck is ignored
+
 	Workdir               string
 	Stdin, Stdout, Stderr string // file name patterns: see [Spec.Path]
 	Append                bool
@@ -130,10 +134,12 @@ type Restart struct {
 }
 
 func defaults() *Spec {
-	check := Check{Interval: 5 * time.Second, Timeout: 2 * time.Second, Grace: 30 * time.Second, Failures: 3}
+	check := Check{Interval: 5 * time.Second, Timeout: 2 * time.Second, Failures: 3}
+	live := check
+	live.Grace = 30 * time.Second
 	return &Spec{
 		Count: 1, Step: 1, Env: map[string]string{}, Mounts: map[string]bool{}, Need: work.Amount{work.CPU: 100, work.Memory: 64, work.Slots: 1},
-		Pids: 4096, Grace: 10 * time.Second, Priority: 50, Health: check, Live: check,
+		Pids: 4096, Grace: 10 * time.Second, Priority: 50, Health: check, Live: live,
 		Update:  Update{Parallel: 1, Healthy: 10 * time.Second, Deadline: 5 * time.Minute, Rollback: true},
 		Restart: Restart{Attempts: 3, Within: 10 * time.Minute, Delay: time.Second},
 

@@ -3,6 +3,7 @@ package jobspec
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -39,6 +40,7 @@ type Submission struct {
 var keys013 = []string{
 	"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected",
 	"expand", "cpu-limit", "memory-limit", "restart.on",
+	"tmpfs", "shm", "health.grace", "health.disable",
 }
 
 // networkKeys013 are further ones.
@@ -100,6 +102,12 @@ func (s *Spec) value013() string {
 	}
 	if len(s.SecretFiles) > 0 {
 		return "secrets"
+	}
+	if s.ImageWorkdir() != "" {
+		return "workdir"
+	}
+	if !s.Health.Wanted() && !reflect.DeepEqual(s.Health, defaults().Health) {
+		return "health"
 	}
 	return ""
 }
