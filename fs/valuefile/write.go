@@ -95,7 +95,7 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 	// A writer that pauses so much writes a log, which readers have seen. If that is full, only this write fails.
 	isLog := w.idle > dc.MaxReplaceIdle
 	old := int64(0)
-	if w.previous != nil && !empty {
+	if w.tracks() && !empty {
 		old = w.base.Size
 	}
 	if err := h.store.CheckSize(c.size(old)); err != nil {
@@ -160,7 +160,7 @@ func (h *Handle) refresh(ctx context.Context) error {
 func (h *Handle) commit(ctx context.Context, c Change) error {
 	w := &h.writer
 	step := client.WithReplacement(ctx, w.replacement)
-	if w.previous == nil {
+	if !w.tracks() {
 		_, err := h.store.Put(step, c)
 		w.base = Version{}
 		return err
@@ -170,7 +170,7 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 	revision, err := h.store.Put(step, conditional)
 	if dc.KindOf(err) == dc.Conflict {
 		if w.made = false; !w.whole || w.replacement == nil || h.appends() {
-			if w.previous = nil; h.appends() && c.How == client.KVReplace {
+			if w.previous, w.whole = nil, false; h.appends() && c.How == client.KVReplace {
 				c.How = client.KVAppend
 			}
 			return h.commit(ctx, c)
@@ -210,7 +210,7 @@ func (h *Handle) undo(ctx context.Context, cause error) {
 	if err != nil && !overtaken(err) {
 		synth.Report(ctx, dc.Wrap(err, "restore the old value", ""))
 	}
-	w.previous, w.base, w.tooLarge = nil, Version{}, cause
+	w.previous, w.whole, w.base, w.tooLarge = nil, false, Version{}, cause
 	h.letReadersGo(ctx)
 }
 
@@ -221,6 +221,10 @@ func (v Version) forUndo() *Version {
 	}
 	return &v
 }
+
+// tracks tells whether base has the value as the descriptor has left it, so that it can notice the writes of others.
+// One that began with a truncation knows that even if it lacks the old value.
+func (w *writer) tracks() bool { return w.previous != nil || w.whole }
 
 // keep makes the file and what has been written to it safe from an undo.
 func (w *writer) keep() { w.kept, w.made = true, false }
