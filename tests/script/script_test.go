@@ -154,7 +154,8 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 	err := play(home, env, ts.ReadFile(args[0]), r.c.resume)
 	ts.Logf("session %s took %v", args[0], time.Since(begin).Round(time.Millisecond))
 	if err != nil {
-		ts.Fatalf("%s: %v\n%s", args[0], err, r.c.Logs())
+		// The cause stands on both sides of the logs, since a long output may be cut in the middle.
+		ts.Fatalf("%s: %v\n%s\n%[1]s: %[2]v", args[0], err, r.c.Logs())
 	}
 }
 
