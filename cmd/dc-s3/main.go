@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/cmd/dc-s3/gateway"
+	"missingos/srv/dc/privilege"
 )
 
 var version = "unknown" // set by the Makefile
@@ -63,7 +64,7 @@ func run(cfg gateway.Config, address string) error {
 		return err
 	}
 	shared, err := listener.(*net.TCPListener).File()
-	if err := cmp.Or(err, listener.Close(), dropCapabilities()); err != nil {
+	if err := cmp.Or(err, listener.Close(), privilege.Keep(keptCapabilities)); err != nil {
 		return err
 	}
 	return supervise(ctx, shared, cfg.Log)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 
 	"missingos/scheduler/driver"
@@ -42,19 +43,24 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	if slow := t.orders().al.GetBackupOf(); slow != 0 {
 		job.Env["DC_INDEX"] = fmt.Sprint(slow)
 	}
-	if spec.Private {
+	job.LowPorts = as.LowPorts
+	if spec.HasOwnAddress() {
+		job.Env["DC_ADDRESS"] = "0.0.0.0"
+	} else if spec.Private {
 		job.Env["DC_ADDRESS"] = privateAddress
 	}
-	for at, p := range spec.Ports {
+	listed := spec.ServicePorts()
+	for at, p := range slices.Concat(listed, spec.Publish) {
 		port := uint32(p.Number)
-		if port == 0 || spec.Private {
+		if port == 0 || spec.Private && at < len(listed) {
 			if port = a.freePort(); port == 0 {
 				a.hold(job, false)
 				return nil, errors.New("no port is free")
 			}
 		}
-		job.Ports = append(job.Ports, port)
-		job.Env["PORT_"+strings.ToUpper(p.Name)] = fmt.Sprint(job.ListenPort(at))
+		if job.Ports = append(job.Ports, port); at < len(spec.Ports) {
+			job.Env["PORT_"+strings.ToUpper(p.Name)] = fmt.Sprint(job.ListenPort(at))
+		}
 	}
 	var gpus []string
 	for n := uint32(0); int64(len(gpus)) < spec.Need[work.GPU]; n++ {

@@ -261,7 +261,7 @@ func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) 
 		t.tellRunning(spec.Kind.Endless() && !spec.Health.Wanted(), t.process.Note())
 	}
 	t.mu.Lock()
-	t.urgent = spec.Kind.Endless() && len(spec.Ports) > 0 || spec.Preemptible
+	t.urgent = spec.Kind.Endless() && len(spec.ServicePorts()) > 0 || spec.Preemptible
 	t.mu.Unlock()
 	if spec.Health.Wanted() {
 		checks.Go(func() { t.checkReady(ctx, &spec.Health) })

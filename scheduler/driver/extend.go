@@ -15,6 +15,8 @@ type Extension struct {
 	// Resolver returns the resolv.conf of a sandbox that is about to be built, or nil. The first that is not nil
 	// replaces the host's.
 	Resolver func(*Task) []byte
+	// Hosts likewise returns the /etc/hosts of a sandbox with a private network.
+	Hosts func(*Task) []byte
 	// Spawned is called when a new shim exists and its task has not begun. It may block briefly. An error fails the
 	// start. It is not called for a task that is adopted or gets a warm sandbox.
 	Spawned func(*Process) error
@@ -63,12 +65,19 @@ func (p *Process) ShimPID() (pid int) {
 }
 
 func (d *Driver) resolver(t *Task) []byte {
+	return d.firstFile(t, func(e Extension) func(*Task) []byte { return e.Resolver })
+}
+
+func (d *Driver) hosts(t *Task) []byte {
+	return d.firstFile(t, func(e Extension) func(*Task) []byte { return e.Hosts })
+}
+
+func (d *Driver) firstFile(t *Task, pick func(Extension) func(*Task) []byte) []byte {
 	for _, e := range d.extensions {
-		if e.Resolver == nil {
-			continue
-		}
-		if text := e.Resolver(t); text != nil {
-			return text
+		if file := pick(e); file != nil {
+			if text := file(t); text != nil {
+				return text
+			}
 		}
 	}
 	return nil

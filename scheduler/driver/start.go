@@ -40,6 +40,8 @@ type Task struct {
 	Sbatch  bool // see work.Version
 	ByRoot  bool
 	Via     *dc.Delegation // of the task's requests to /dc
+	// LowPorts lets the task publish privileged ports.
+	LowPorts bool `json:",omitempty"`
 	// Contained gives the task a user namespace, and enforces its disk.
 	Contained bool
 	// Secrets are the files of /run/secrets. They are never written to disk.
@@ -123,6 +125,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	}
 	if p.Sandbox {
 		p.Resolver, p.CgroupView = d.resolver(t), p.Group.view(d.ownV1)
+		p.Hosts = d.hosts(t)
 	}
 	if u, err := user.LookupId(strconv.FormatUint(uint64(p.UID), 10)); err == nil {
 		p.Account = map[string]string{"HOME": u.HomeDir, "USER": u.Username, "LOGNAME": u.Username}

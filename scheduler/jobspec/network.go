@@ -120,3 +120,28 @@ func (p *parser) checkNetwork() error {
 	}
 	return nil
 }
+
+// AllPorts is the name of the port through which a service with expose: all is reached.
+const AllPorts = "*"
+
+// ServicePorts are the ports that a service lists: those of the spec, and then [AllPorts] if it exposes all. A task has
+// a port of its node for each of them, followed by one for each item of Publish.
+func (s *Spec) ServicePorts() []Port {
+	if s.ExposeAll {
+		return append(slices.Clip(s.Ports), Port{Name: AllPorts})
+	}
+	return s.Ports
+}
+
+// PublishedPort picks from a task's ports of its node the one that publishes the named port; 0 if there is none.
+func (s *Spec) PublishedPort(name string, ports []uint32) uint32 {
+	at := slices.IndexFunc(s.Publish, func(p Port) bool { return p.Name == name })
+	if first := len(s.ServicePorts()); at >= 0 && first+at < len(ports) {
+		return ports[first+at]
+	}
+	return 0
+}
+
+// HasOwnAddress tells whether connections reach a private task at the address of its link, and not on its loopback.
+// Servers that are made for containers trust the clients that come from there.
+func (s *Spec) HasOwnAddress() bool { return s.ExposeAll || len(s.Publish) > 0 }

@@ -37,6 +37,7 @@ func (s *Service) SignJob(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 		return nil, dc.Errorf(dc.Denied, op, "", "job %d has no task on node %s", req.Job, p.Node)
 	}
 	job := pki.Job{Name: placed[at].Name, ID: req.Job, UID: placed[at].Owner.GetUid(), Node: p.Node}
+	job.Host = placed[at].Host
 	var c *command.MetaCluster
 	err = l.view(ctx, func(r storage.Reader) error {
 		c, _ = meta.Cluster(r)

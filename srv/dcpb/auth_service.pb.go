@@ -977,6 +977,7 @@ type AuthJobRequest struct {
 	Csr           []byte                 `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
 	Check         []string               `protobuf:"bytes,5,rep,name=check,proto3" json:"check,omitempty"` // at a submit: may the owner use these secrets? No values are returned
 	Owner         uint32                 `protobuf:"varint,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Ingress       bool                   `protobuf:"varint,7,opt,name=ingress,proto3" json:"ingress,omitempty"` // with check: job is the ingress, and the values are returned
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1051,6 +1052,13 @@ func (x *AuthJobRequest) GetOwner() uint32 {
 		return x.Owner
 	}
 	return 0
+}
+
+func (x *AuthJobRequest) GetIngress() bool {
+	if x != nil {
+		return x.Ingress
+	}
+	return false
 }
 
 type AuthSecretsReply struct {
@@ -1550,14 +1558,15 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\fR\x05value\x12\x16\n" +
-	"\x06delete\x18\x04 \x01(\bR\x06delete\"\xa1\x01\n" +
+	"\x06delete\x18\x04 \x01(\bR\x06delete\"\xbb\x01\n" +
 	"\x0eAuthJobRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x10\n" +
 	"\x03csr\x18\x04 \x01(\fR\x03csr\x12\x14\n" +
 	"\x05check\x18\x05 \x03(\tR\x05check\x12\x14\n" +
-	"\x05owner\x18\x06 \x01(\rR\x05owner\"\x8a\x01\n" +
+	"\x05owner\x18\x06 \x01(\rR\x05owner\x12\x18\n" +
+	"\aingress\x18\a \x01(\bR\aingress\"\x8a\x01\n" +
 	"\x10AuthSecretsReply\x12;\n" +
 	"\x06values\x18\x01 \x03(\v2#.dc.v1.AuthSecretsReply.ValuesEntryR\x06values\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +

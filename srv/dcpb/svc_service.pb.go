@@ -135,6 +135,8 @@ type SvcService struct {
 	Gone          bool                   `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
 	Endpoints     []*work.Endpoint       `protobuf:"bytes,4,rep,name=endpoints,proto3" json:"endpoints,omitempty"` // healthy ones, of all ports
 	Ports         []string               `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`         // the names of a job's ports, the default one first
+	Routes        []*SvcRoute            `protobuf:"bytes,6,rep,name=routes,proto3" json:"routes,omitempty"`
+	Job           uint64                 `protobuf:"varint,7,opt,name=job,proto3" json:"job,omitempty"` // the job's id
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -204,6 +206,97 @@ func (x *SvcService) GetPorts() []string {
 	return nil
 }
 
+func (x *SvcService) GetRoutes() []*SvcRoute {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+func (x *SvcService) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+// A SvcRoute is an item of the key ingress, in a service's spec or in that of a healthy task.
+type SvcRoute struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Secret        string                 `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
+	Subject       uint32                 `protobuf:"varint,4,opt,name=subject,proto3" json:"subject,omitempty"`            // the user who has named the secret
+	Endpoints     []uint32               `protobuf:"varint,5,rep,packed,name=endpoints,proto3" json:"endpoints,omitempty"` // positions in SvcService.endpoints, which may have been cut short
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SvcRoute) Reset() {
+	*x = SvcRoute{}
+	mi := &file_svc_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SvcRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SvcRoute) ProtoMessage() {}
+
+func (x *SvcRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_svc_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SvcRoute.ProtoReflect.Descriptor instead.
+func (*SvcRoute) Descriptor() ([]byte, []int) {
+	return file_svc_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SvcRoute) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *SvcRoute) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *SvcRoute) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *SvcRoute) GetSubject() uint32 {
+	if x != nil {
+		return x.Subject
+	}
+	return 0
+}
+
+func (x *SvcRoute) GetEndpoints() []uint32 {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
 var File_svc_service_proto protoreflect.FileDescriptor
 
 const file_svc_service_proto_rawDesc = "" +
@@ -215,14 +308,22 @@ const file_svc_service_proto_rawDesc = "" +
 	"\x05names\x18\x02 \x03(\tR\x05names\"Z\n" +
 	"\rSvcWatchReply\x12-\n" +
 	"\bservices\x18\x01 \x03(\v2\x11.dc.v1.SvcServiceR\bservices\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x90\x01\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xcb\x01\n" +
 	"\n" +
 	"SvcService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x12\n" +
 	"\x04gone\x18\x03 \x01(\bR\x04gone\x122\n" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\x12\x14\n" +
-	"\x05ports\x18\x05 \x03(\tR\x05ports2>\n" +
+	"\x05ports\x18\x05 \x03(\tR\x05ports\x12'\n" +
+	"\x06routes\x18\x06 \x03(\v2\x0f.dc.v1.SvcRouteR\x06routes\x12\x10\n" +
+	"\x03job\x18\a \x01(\x04R\x03job\"\x82\x01\n" +
+	"\bSvcRoute\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
+	"\x06secret\x18\x03 \x01(\tR\x06secret\x12\x18\n" +
+	"\asubject\x18\x04 \x01(\rR\asubject\x12\x1c\n" +
+	"\tendpoints\x18\x05 \x03(\rR\tendpoints2>\n" +
 	"\x03Svc\x127\n" +
 	"\x05Watch\x12\x16.dc.v1.SvcWatchRequest\x1a\x14.dc.v1.SvcWatchReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
@@ -238,25 +339,27 @@ func file_svc_service_proto_rawDescGZIP() []byte {
 	return file_svc_service_proto_rawDescData
 }
 
-var file_svc_service_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_svc_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_svc_service_proto_goTypes = []any{
 	(*SvcWatchRequest)(nil), // 0: dc.v1.SvcWatchRequest
 	(*SvcWatchReply)(nil),   // 1: dc.v1.SvcWatchReply
 	(*SvcService)(nil),      // 2: dc.v1.SvcService
-	(*Header)(nil),          // 3: dc.v1.Header
-	(*work.Endpoint)(nil),   // 4: dc.work.v1.Endpoint
+	(*SvcRoute)(nil),        // 3: dc.v1.SvcRoute
+	(*Header)(nil),          // 4: dc.v1.Header
+	(*work.Endpoint)(nil),   // 5: dc.work.v1.Endpoint
 }
 var file_svc_service_proto_depIdxs = []int32{
-	3, // 0: dc.v1.SvcWatchRequest.header:type_name -> dc.v1.Header
+	4, // 0: dc.v1.SvcWatchRequest.header:type_name -> dc.v1.Header
 	2, // 1: dc.v1.SvcWatchReply.services:type_name -> dc.v1.SvcService
-	4, // 2: dc.v1.SvcService.endpoints:type_name -> dc.work.v1.Endpoint
-	0, // 3: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
-	1, // 4: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
-	4, // [4:5] is the sub-list for method output_type
-	3, // [3:4] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	5, // 2: dc.v1.SvcService.endpoints:type_name -> dc.work.v1.Endpoint
+	3, // 3: dc.v1.SvcService.routes:type_name -> dc.v1.SvcRoute
+	0, // 4: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
+	1, // 5: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
+	5, // [5:6] is the sub-list for method output_type
+	4, // [4:5] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_svc_service_proto_init() }
@@ -271,7 +374,7 @@ func file_svc_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_svc_service_proto_rawDesc), len(file_svc_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

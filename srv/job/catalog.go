@@ -119,7 +119,7 @@ func (c *Catalog) digestLocked(j *scheduler.Job) uint64 {
 
 func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 	s, now := &dcpb.SvcService{Name: j.Name, Uid: j.Owner.GetUid()}, time.Now()
-	for _, p := range j.Versions[j.Version].Ports {
+	for _, p := range j.Versions[j.Version].ServicePorts() {
 		s.Ports = append(s.Ports, p.Name)
 	}
 	for _, task := range j.Tasks {
@@ -127,14 +127,24 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 			continue
 		}
 		n, v := c.t.broker.Cell.Node(task.Node), j.Versions[task.Version]
-		for i, p := range v.Ports[:min(len(v.Ports), len(task.Ports))] {
+		ports := v.ServicePorts()
+		for i, p := range ports[:min(len(ports), len(task.Ports))] {
 			s.Endpoints = append(s.Endpoints, &work.Endpoint{
 				Address: net.JoinHostPort(n.Host, strconv.Itoa(int(task.Ports[i]))), Task: task.Index, Node: n.Name,
 				PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private, Keep: v.KeepDisconnected,
+				Published: publishedAt(n, v, task, p.Name),
 			})
 		}
 	}
 	return s
+}
+
+// publishedAt is the address at which a task publishes the named port, or "".
+func publishedAt(n *scheduler.Node, v *scheduler.Version, task *work.Task, name string) string {
+	if port := v.PublishedPort(name, task.Ports); port != 0 {
+		return net.JoinHostPort(n.Host, strconv.Itoa(int(port)))
+	}
+	return ""
 }
 
 // ready tells whether a task has passed its health check and is meant to go on. A frozen job keeps its

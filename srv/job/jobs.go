@@ -71,7 +71,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		c.SharedName = accepted.SharedName && r.Name == ""
 		c.Version.Sbatch, c.Version.Warnings = accepted.Sbatch, accepted.Warnings
 		c.Version.ByRoot = s.cfg.byRoot(by.Principal, spec)
-		c.Version.AnyLocal = spec.HasLocalVolume() && s.cfg.mayBeAnybody(by.Principal)
+		c.Version.AnyLocal = (spec.HasLocalVolume() || len(spec.Publish) > 0) && s.cfg.mayBeAnybody(by.Principal)
 		c.Version.Delegation = delegation
 	}
 	if err := cmp.Or(t.admitName(ctx, p, c), t.admitMemoryLimit(ctx, p.UID, spec)); err != nil {

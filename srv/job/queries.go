@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
 	"missingos/scheduler"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -258,15 +260,18 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 			if !ready(j, task) {
 				continue
 			}
-			n, l, at := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version].Port(port)
+			n, l, v := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version]
+			ports := v.ServicePorts()
+			at := slices.IndexFunc(ports, func(p jobspec.Port) bool { return port == "" || p.Name == port })
 			unknown := l != nil && l.heard.IsZero() && !n.Restarting && time.Since(l.renewed) < silence
 			if unknown { // the client asks again
 				return dc.Errorf(dc.NotLeader, "svc", q.Name, "the new leader does not know yet whether %s is alive", n.Name)
 			}
 			if at >= 0 && at < len(task.Ports) && t.healthyLocked(j, task, time.Now()) {
+				address := net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at]))
 				list.Endpoints = append(list.Endpoints, &work.Endpoint{
-					Address: net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at])), Task: task.Index, Node: n.Name,
-					Keep: j.Versions[task.Version].KeepDisconnected,
+					Address: cmp.Or(publishedAt(n, v, task, ports[at].Name), address), Task: task.Index, Node: n.Name,
+					Keep: v.KeepDisconnected,
 				})
 			}
 		}

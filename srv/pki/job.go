@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,6 +18,9 @@ import (
 // JobLifetime is how long a job's certificate lasts.
 const JobLifetime = 10 * time.Minute
 
+// IngressJob is the name of the ingress.
+const IngressJob = "ingress"
+
 // A Job is what a job's certificate says: that job has a task on that node. The certificate names it as
 // spiffe://CLUSTER/job/NAME, and has the subject CN=NAME, SERIALNUMBER=ID, O=UID:USER, L=NODE.
 type Job struct {
@@ -25,7 +29,13 @@ type Job struct {
 	UID  uint32 // of its owner
 	User string // the owner's name in /dc/auth/users; empty if there is none
 	Node dc.NodeID
+	Host bool // its tasks have no sandbox, which only administrators may ask for; OU=host
 }
+
+const hostUnit = "host"
+
+// IsIngress tells whether the job is the cluster's ingress. Others may take that name, but not with these rights.
+func (j Job) IsIngress() bool { return j.Name == IngressJob && j.UID == 0 && j.Host }
 
 // Owner is the owner's name, or else the uid.
 func (j Job) Owner() string {
@@ -63,6 +73,9 @@ func (a *Authority) IssueJob(csrDER []byte, job Job, now time.Time) (certDER []b
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
+	if job.Host {
+		template.Subject.OrganizationalUnit = []string{hostUnit}
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
 	return der, dc.Wrap(err, "sign certificate", job.Name)
 }
@@ -96,5 +109,6 @@ func VerifyJob(leaf *x509.Certificate, authorities []*x509.Certificate, cluster 
 	if err := errors.Join(badUID, badID, badNode); err != nil {
 		return Job{}, fmt.Errorf("the certificate of job %s: %w", s.CommonName, err)
 	}
-	return Job{Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node}, nil
+	host := slices.Contains(s.OrganizationalUnit, hostUnit)
+	return Job{Name: s.CommonName, ID: id, UID: uint32(uid), User: user, Node: node, Host: host}, nil
 }

@@ -1,6 +1,7 @@
 package svc
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"net"
@@ -142,7 +143,7 @@ func (d *DNS) service(ctx context.Context, name string, q dns.Question, reply *d
 	}
 	listed := map[string]bool{}
 	for _, e := range endpoints {
-		host, port, _ := net.SplitHostPort(e.Address)
+		host, port, _ := net.SplitHostPort(cmp.Or(e.Published, e.Address))
 		number, _ := strconv.ParseUint(port, 10, 16)
 		target := e.Node + nodeSuffix
 		reply.Answer = append(reply.Answer,

@@ -60,6 +60,9 @@ func (c *Cache) kept(service, port string) (endpoints []*work.Endpoint) {
 	}
 	for _, e := range s.GetEndpoints() {
 		if e.Keep && e.PortName == port {
+			if e.Published != "" {
+				e = &work.Endpoint{Address: e.Published, Task: e.Task, Node: e.Node, Keep: true}
+			}
 			endpoints = append(endpoints, e)
 		}
 	}

@@ -8,17 +8,22 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/jobspec"
 )
 
 const (
 	threadNamespace = "/proc/thread-self/ns/net"
 	linkMTU         = 65000 // no packet leaves the machine
 	taskLink        = "eth0"
+	linkBits        = 30 // of the prefix of its address
+
+	unprivilegedPortFile = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 
 	loopbackIndex = 1
 	// gatewayIndex is not one that the task's end can get. If both had the same, the kernel could take a second to
@@ -31,43 +36,74 @@ const (
 var linkAddress = net.HardwareAddr{0x02, 0xdc, 0, 0, 0, 1}
 
 // A gateway is the namespace at the other end of a task's only link. It has no link besides.
-type gateway struct{ namespace, resolver *os.File }
-
-func (g gateway) close() {
-	g.namespace.Close()
-	g.resolver.Close()
+type gateway struct {
+	namespace, resolver *os.File
+	syns, raw           *os.File // see holdSYNs; nil if cannotHold says why
+	cannotHold          error
+	localResolver       *os.File // at dockerResolver; may be nil
 }
 
-// build prepares a task's namespace. One that connects to nothing gets only its loopback, and no gateway.
-func build(task *os.File, connects bool) (g gateway, err error) {
+// dockerResolver is where configuration files that are written for Docker, such as those of nginx, expect DNS.
+var dockerResolver = netip.AddrFrom4([4]byte{127, 0, 0, 11})
+
+func (g gateway) close() {
+	for _, f := range []*os.File{g.namespace, g.resolver, g.syns, g.raw, g.localResolver} {
+		f.Close()
+	}
+}
+
+func needsGateway(s *jobspec.Spec) bool {
+	return len(s.Connect)+len(s.Hosts) > 0 || s.Egress || s.HasOwnAddress()
+}
+
+// build prepares a task's namespace. One that needs no gateway gets only its loopback.
+func build(task *os.File, s *jobspec.Spec) (g gateway, err error) {
 	err = onThread(func() error {
-		if connects {
-			if err := g.create(task); err != nil {
+		if needsGateway(s) {
+			if err := g.create(task, s); err != nil {
 				return fmt.Errorf("gateway: %w", err)
 			}
 		}
 		if err := unix.Setns(int(task.Fd()), unix.CLONE_NEWNET); err != nil {
 			return err
 		}
-		if err := prepare(); err != nil || !connects {
+		if err := prepare(); err != nil || !needsGateway(s) {
 			return err
 		}
-		end, err := netlink.LinkByName(taskLink)
-		if err != nil {
-			return err
-		}
-		if err := configure(end, netip.PrefixFrom(proxy.TaskAddress, 30)); err != nil {
-			return err
-		}
-		// There is no default route, so every other address is unreachable at once.
-		return netlink.RouteAdd(&netlink.Route{
-			LinkIndex: end.Attrs().Index, Dst: ipNet(proxy.ServiceRange), Gw: proxy.GatewayAddress.AsSlice(),
-		})
+		return g.attach(s)
 	})
 	if err != nil {
 		g.close()
 	}
 	return g, err
+}
+
+// attach connects the thread's namespace, which is the task's, to the gateway.
+func (g *gateway) attach(s *jobspec.Spec) error {
+	end, err := netlink.LinkByName(taskLink)
+	if err != nil {
+		return err
+	}
+	if err := configure(end, netip.PrefixFrom(proxy.TaskAddress, linkBits)); err != nil {
+		return err
+	}
+	servesDNS := slices.ContainsFunc(s.Ports, func(p jobspec.Port) bool { return p.Number == proxy.ResolverPort })
+	if len(s.Hosts) > 0 && !servesDNS {
+		if g.localResolver, err = resolverSocket(dockerResolver); err != nil {
+			return err
+		}
+	}
+	return netlink.RouteAdd(&netlink.Route{
+		LinkIndex: end.Attrs().Index, Dst: ipNet(reach(s)), Gw: proxy.GatewayAddress.AsSlice(),
+	})
+}
+
+// reach is what the task sends to its gateway. Every other address is unreachable at once.
+func reach(s *jobspec.Spec) netip.Prefix {
+	if s.Egress {
+		return netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+	}
+	return proxy.PrivateRange
 }
 
 // onThread runs work, which may move its thread to other network namespaces, and moves the thread back.
@@ -93,7 +129,7 @@ func onThread(work func() error) error {
 }
 
 // create makes the gateway, and leaves the thread in it.
-func (g *gateway) create(task *os.File) (err error) {
+func (g *gateway) create(task *os.File, s *jobspec.Spec) (err error) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return err
 	}
@@ -107,26 +143,42 @@ func (g *gateway) create(task *os.File) (err error) {
 	if err := netlink.LinkAdd(pair); err != nil {
 		return fmt.Errorf("make a veth pair (does the kernel have the module veth?): %w", err)
 	}
-	// On the loopback, an address makes its whole range local.
-	services := netip.PrefixFrom(proxy.ServiceRange.Addr().Next(), proxy.ServiceRange.Bits())
-	err = cmp.Or(prepare(), netlink.AddrAdd(loopback(), &netlink.Addr{IPNet: ipNet(services)}),
-		configure(pair, netip.PrefixFrom(proxy.GatewayAddress, 30)))
+	link := netip.PrefixFrom(proxy.GatewayAddress, linkBits)
+	// All addresses that the task reaches are the gateway's own, but for the task's.
+	err = cmp.Or(prepare(), configure(pair, link),
+		netlink.RouteAdd(&netlink.Route{
+			Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_LOCAL, Scope: netlink.SCOPE_HOST,
+			LinkIndex: loopbackIndex, Dst: ipNet(reach(s)),
+		}),
+		netlink.RouteAdd(&netlink.Route{
+			Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_LINK, LinkIndex: gatewayIndex, Dst: ipNet(link.Masked()),
+			Src: proxy.GatewayAddress.AsSlice(),
+		}))
 	if err != nil {
 		return err
 	}
-	socket, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(proxy.GatewayAddress, 53)))
+	if len(s.Connect) > 0 || s.Egress {
+		if g.cannotHold = g.holdSYNs(); g.cannotHold != nil && (s.Egress || len(s.Hosts) > 0) {
+			return fmt.Errorf("hosts and egress do not work on this node: %w", g.cannotHold)
+		}
+	}
+	g.resolver, err = resolverSocket(proxy.GatewayAddress)
+	return err
+}
+
+func resolverSocket(at netip.Addr) (*os.File, error) {
+	socket, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(at, proxy.ResolverPort)))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer socket.Close()
-	g.resolver, err = socket.File()
-	return err
+	return socket.File()
 }
 
 // prepare brings up the loopback of the thread's namespace, and lets everybody in it listen on any port.
 func prepare() error {
 	return cmp.Or(netlink.LinkSetUp(loopback()),
-		os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0))
+		os.WriteFile(unprivilegedPortFile, []byte("0"), 0))
 }
 
 func configure(l netlink.Link, address netip.Prefix) error {

@@ -25,6 +25,8 @@ type Config struct {
 	Cluster string
 	// Host is the IP address on which proxies listen for other proxies.
 	Host string
+	// ResolverFile is the host's resolv.conf.
+	ResolverFile string
 	// Sign gets a certificate for a job that has a task on this node, with the authorities to trust (DER).
 	Sign func(ctx context.Context, job uint64, csr []byte) (certificate []byte, authorities [][]byte, err error)
 	// Renewed gives a channel that is closed when the node's present certificate is replaced, as it is in each phase of
@@ -63,12 +65,7 @@ func New(ctx context.Context, cfg Config) *Networks {
 // Extension is to be added to the driver.
 func (n *Networks) Extension() driver.Extension {
 	return driver.Extension{
-		Resolver: func(t *driver.Task) []byte {
-			if !t.Spec.Private {
-				return nil
-			}
-			return fmt.Appendf(nil, "nameserver %s\n", proxy.GatewayAddress)
-		},
+		Resolver: n.resolverFile, Hosts: hostsFile,
 		Spawned: func(p *driver.Process) error {
 			if !p.Task().Spec.Private {
 				return nil
@@ -94,7 +91,7 @@ func (n *Networks) Close() {
 }
 
 func needsProxy(t *driver.Task) bool {
-	return t.Spec.Private && len(t.Spec.Connect)+len(t.Spec.Ports) > 0
+	return t.Spec.Private && (len(t.Spec.Ports) > 0 || needsGateway(t.Spec))
 }
 
 // open makes all that the task may use as soon as it begins. It does not wait for the proxy: queries and connections
@@ -107,20 +104,34 @@ func (n *Networks) open(p *driver.Process) error {
 	}
 	defer shim.Close()
 	defer namespace.Close()
-	g, err := build(namespace, len(t.Spec.Connect) > 0)
+	g, err := build(namespace, t.Spec)
 	if err != nil || !needsProxy(t) {
 		return err
 	}
 	defer g.close()
-	setup := proxy.Setup{Cluster: n.cfg.Cluster, Job: t.Job, Connect: t.Spec.Connect, Accept: t.Spec.Accept}
+	setup := n.setup(t)
 	files := []*os.File{shim, namespace, g.namespace, g.resolver}
 	for at, port := range t.Ports {
-		l, err := n.listen(port)
+		host := n.cfg.Host
+		if at >= len(setup.Ports) {
+			if host, err = n.publishOn(t, port); err != nil {
+				return err
+			}
+		}
+		l, err := n.listen(host, port)
 		if err != nil {
 			return err
 		}
 		defer l.Close()
-		files, setup.Ports = append(files, l), append(setup.Ports, t.ListenPort(at))
+		files = append(files, l)
+	}
+	if setup.Holds = g.syns != nil; setup.Holds {
+		files = append(files, g.syns, g.raw)
+	} else if g.cannotHold != nil {
+		setup.CannotHold = g.cannotHold.Error()
+	}
+	if setup.LocalResolver = g.localResolver != nil; setup.LocalResolver {
+		files = append(files, g.localResolver)
 	}
 	text, err := json.Marshal(setup)
 	if err != nil {
@@ -131,6 +142,44 @@ func (n *Networks) open(p *driver.Process) error {
 		n.begin(p, child)
 	}
 	return err
+}
+
+// setup is what a proxy takes from its task.
+func (n *Networks) setup(t *driver.Task) proxy.Setup {
+	s := t.Spec
+	setup := proxy.Setup{
+		Cluster: n.cfg.Cluster, Job: t.Job, Connect: s.Connect, Accept: s.Accept,
+		OwnAddress: s.HasOwnAddress(), HasGateway: needsGateway(s), Hosts: hostNames(s),
+	}
+	for at := range s.Ports {
+		setup.Ports = append(setup.Ports, t.ListenPort(at))
+	}
+	if s.ExposeAll {
+		setup.Ports = append(setup.Ports, proxy.AnyPort)
+	}
+	for _, p := range s.Publish {
+		setup.Published = append(setup.Published, t.ListenPort(s.Port(p.Name)))
+	}
+	for _, r := range s.Ingress {
+		setup.Ingress = append(setup.Ingress, t.ListenPort(s.Port(r.Port)))
+	}
+	if s.Egress {
+		setup.Egress = &proxy.Egress{UID: int(t.Owner.Uid), GID: int(t.Owner.Gid), ResolverFile: n.cfg.ResolverFile}
+	}
+	return setup
+}
+
+// publishOn gives the address on which a port is published, if the task may have that port.
+func (n *Networks) publishOn(t *driver.Task, port uint32) (host string, _ error) {
+	first := 1024
+	if text, err := os.ReadFile(unprivilegedPortFile); err == nil {
+		_, _ = fmt.Sscan(string(text), &first)
+	}
+	if int(port) < first && !t.LowPorts && (t.Owner.Uid != 0 || t.Contained) {
+		return "", fmt.Errorf("publish: only root may have port %d; choose one from %d on, or use the ingress",
+			port, first)
+	}
+	return proxy.PublicHost(n.cfg.Host), nil
 }
 
 // openShim opens a pidfd of a task's shim, and its network namespace.
@@ -154,12 +203,12 @@ func openShim(p *driver.Process) (shim, namespace *os.File, err error) {
 
 // listen opens a port that the agent has just found free by listening on it. A process that was being forked then has
 // that socket until it executes its program.
-func (n *Networks) listen(port uint32) (*os.File, error) {
+func (n *Networks) listen(host string, port uint32) (*os.File, error) {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
 	backoff := retry.Backoff{First: time.Millisecond, Max: time.Second / 4}
 	for {
-		l, err := config.Listen(n.ctx, "tcp", net.JoinHostPort(n.cfg.Host, strconv.Itoa(int(port))))
+		l, err := config.Listen(n.ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(int(port))))
 		if err == nil {
 			defer l.Close()
 			return l.(*net.TCPListener).File()

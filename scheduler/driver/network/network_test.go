@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -45,6 +46,8 @@ type rig struct {
 	signed atomic.Int32
 	secure bool                        // db is listed as private
 	tell   chan func([]proxy.Endpoint) // of the first task's proxy
+
+	resolverFile string
 }
 
 func newRig(t *testing.T) *rig {
@@ -56,10 +59,14 @@ func newRig(t *testing.T) *rig {
 	r.tell = make(chan func([]proxy.Endpoint), 1)
 	r.db = must(net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))
 	_ = r.db.SetDeadline(time.Now().Add(time.Minute))
+	conf := must(os.CreateTemp("", "resolv.conf")) // the proxy could not enter t.TempDir
+	must(0, cmp.Or(conf.Chmod(0o644), conf.Close()))
+	r.resolverFile = conf.Name()
+	t.Cleanup(func() { os.Remove(r.resolverFile) })
 	ca := must(pki.NewAuthority("c1"))
 	authority, _, _ := ca.Marshal()
 	networks := New(context.Background(), Config{
-		Cluster: "c1", Host: "127.0.0.1",
+		Cluster: "c1", Host: "127.0.0.1", ResolverFile: r.resolverFile,
 		Sign: func(_ context.Context, job uint64, csr []byte) ([]byte, [][]byte, error) {
 			r.signed.Add(1)
 			cert, err := ca.IssueJob(csr, pki.Job{Name: "web", ID: job, Node: 1}, time.Now())

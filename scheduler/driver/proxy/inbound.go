@@ -2,13 +2,18 @@ package proxy
 
 import (
 	"crypto/tls"
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/pki"
 )
@@ -33,13 +38,20 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 		p.note("handshake", nil, "refused a connection from %s, which has not shown a job's certificate: %v", host, err)
 		return
 	}
-	if err := p.judge(id.job, peer); err != nil {
+	wanted := uint16(port)
+	if port == AnyPort && binary.Read(secure, binary.BigEndian, &wanted) != nil {
+		return
+	}
+	if err := p.judge(id.job, peer, port); err != nil {
 		p.note("accept "+peer.Name, &peer, "refused a connection: %v", err)
 		decline(c, secure, statusRefused, err)
 		return
 	}
-	local, err := dial(p.task, "tcp4", "127.0.0.1:"+strconv.Itoa(port))
-	if err != nil {
+	local, err := p.dialTask(int(wanted))
+	if port == AnyPort && errors.Is(err, unix.ECONNREFUSED) {
+		decline(c, secure, statusClosed, errClosed)
+		return
+	} else if err != nil {
 		decline(c, secure, statusUnavailable, fmt.Errorf("the task takes no connection: %w", err))
 		return
 	}
@@ -50,6 +62,23 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 	}
 }
 
+// admitPlain serves a connection to a published port.
+func (p *proxy) admitPlain(c *net.TCPConn, port int) {
+	local, err := p.dialTask(port)
+	if err != nil {
+		p.note("publish", nil, "the task takes no connection on port %d; it must listen on all addresses: %v", port, err)
+		return
+	}
+	relay(plainLeg(c), plainLeg(local), resetTimeout)
+}
+
+func (p *proxy) dialTask(port int) (*net.TCPConn, error) {
+	if p.OwnAddress {
+		return dial(p.gateway, "tcp4", netip.AddrPortFrom(TaskAddress, uint16(port)).String())
+	}
+	return dial(p.task, "tcp4", "127.0.0.1:"+strconv.Itoa(port))
+}
+
 func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
 	text := why.Error()
 	text = text[:min(len(text), math.MaxUint8)]
@@ -57,9 +86,9 @@ func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
 	flushOnClose(c)
 }
 
-// judge says why a job may not connect.
-func (p *proxy) judge(own, peer pki.Job) error {
-	named := slices.ContainsFunc(p.Accept, func(item string) bool {
+// judge says why a job may not connect to one of Ports.
+func (p *proxy) judge(own, peer pki.Job, port int) error {
+	named := peer.IsIngress() && slices.Contains(p.Ingress, port) || slices.ContainsFunc(p.Accept, func(item string) bool {
 		owner, name := SplitOwner(item)
 		return name == peer.Name && (owner == "" && peer.UID == own.UID || peer.OwnedBy(owner))
 	})

@@ -2,10 +2,11 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"runtime"
 	"syscall"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/privilege"
 )
 
 // Main is the whole life of a proxy, and gives its exit status.
@@ -40,25 +42,64 @@ func open() (_ *proxy, err error) {
 	if p.control, err = inherit(ControlFD, net.FileListener); err != nil {
 		return nil, err
 	}
-	for i := range setup.Ports {
-		l, err := inherit(FirstPortFD+i, net.FileListener)
+	next := FirstPortFD
+	for range len(setup.Ports) + len(setup.Published) {
+		l, err := inherit(next, net.FileListener)
 		if err != nil {
 			return nil, err
 		}
-		p.ports = append(p.ports, l.(*net.TCPListener))
+		p.ports, next = append(p.ports, l.(*net.TCPListener)), next+1
 	}
 	if p.task, err = enter(TaskFD); err != nil {
 		return nil, err
 	}
-	if len(setup.Connect) > 0 {
-		if p.gateway, err = enter(GatewayFD); err != nil {
-			return nil, err
-		}
-		if p.resolver, err = inherit(ResolverFD, net.FilePacketConn); err != nil {
+	if setup.HasGateway || len(setup.Connect) > 0 { // a daemon of 0.12 does not set the first
+		if err := p.openGateway(next); err != nil {
 			return nil, err
 		}
 	}
-	return p, dropPrivileges()
+	var owner Egress
+	if setup.Egress != nil {
+		owner = *setup.Egress
+	}
+	if err := privilege.Drop(dc.ContainedRoot+1, owner.UID, owner.GID); err != nil || setup.Egress == nil {
+		return p, err
+	}
+	p.outside, err = socketThread(func() error { return privilege.OwnFiles(owner.UID, owner.GID) })
+	return p, err
+}
+
+// openGateway takes the gateway's descriptors. Those that only some tasks have begin at next.
+func (p *proxy) openGateway(next int) (err error) {
+	if p.gateway, err = enter(GatewayFD); err != nil {
+		return err
+	}
+	if p.Holds {
+		if err := unix.SetNonblock(next, true); err != nil {
+			return err
+		}
+		p.held, next = newHeld(os.NewFile(uintptr(next), "syns"), next+1), next+2
+	}
+	resolvers := []int{ResolverFD}
+	if p.LocalResolver {
+		resolvers = append(resolvers, next)
+	}
+	for _, fd := range resolvers {
+		c, err := inherit(fd, net.FilePacketConn)
+		if err != nil {
+			return err
+		}
+		p.resolvers = append(p.resolvers, c)
+	}
+	if p.Egress == nil {
+		return nil
+	}
+	address := netip.AddrPortFrom(GatewayAddress, ResolverPort).String()
+	l, err := (&net.ListenConfig{Control: p.gateway}).Listen(context.Background(), "tcp4", address)
+	if err == nil {
+		p.streamResolver = l.(*net.TCPListener)
+	}
+	return err
 }
 
 func inherit[T any](fd int, convert func(*os.File) (T, error)) (T, error) {
@@ -74,10 +115,15 @@ type namespace func(network, address string, socket syscall.RawConn) error
 // enter leaves a thread in a network namespace, to make sockets there. A socket stays in the namespace in which it was
 // made, and entering one takes the privileges that the proxy is about to give up.
 func enter(namespaceFD int) (namespace, error) {
+	return socketThread(func() error { return unix.Setns(namespaceFD, unix.CLONE_NEWNET) })
+}
+
+// socketThread makes sockets on a thread of their own, which prepare has changed.
+func socketThread(prepare func() error) (namespace, error) {
 	replace, done := make(chan int), make(chan error)
 	go func() {
 		runtime.LockOSThread()
-		done <- unix.Setns(namespaceFD, unix.CLONE_NEWNET)
+		done <- prepare()
 		for fd := range replace {
 			done <- replaceSocket(fd)
 		}
@@ -98,23 +144,4 @@ func replaceSocket(old int) error {
 	}
 	defer unix.Close(fd)
 	return cmp.Or(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Dup3(fd, old, unix.O_CLOEXEC))
-}
-
-// dropPrivileges takes an id that no task has. In a container that has only 65,536 ids it takes that of nobody.
-func dropPrivileges() error {
-	const own, nobody = dc.ContainedRoot + 1, 65534
-	become := func(id int) error {
-		if err := syscall.Setgid(id); err != nil {
-			return err
-		}
-		return syscall.Setuid(id)
-	}
-	if err := syscall.Setgroups(nil); err != nil {
-		return err
-	}
-	err := become(own)
-	if errors.Is(err, unix.EINVAL) {
-		err = become(nobody)
-	}
-	return cmp.Or(err, unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)) // others with that id must not read the key
 }

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/pki"
 )
 
@@ -26,10 +28,11 @@ const (
 
 // A service is one of those that the task may connect to. proxy.mu guards the fields from known on.
 type service struct {
-	name, owner string // the owner may be empty
-	address     netip.Addr
+	name, owner          string // the owner may be empty
+	address, heldAddress netip.Addr
 
 	known     bool                  // the daemon has told of it
+	allPorts  bool                  // its tasks expose all ports, or the last ones did
 	endpoints map[string][]Endpoint // by the name of their port
 	turns     map[string]uint       // likewise: whose turn it is
 	portNames map[int]string        // by the numbers that the task may dial
@@ -57,7 +60,7 @@ func (p *proxy) setServiceLocked(update *Service) (err error) {
 	if len(update.Endpoints) == 0 || p.ended {
 		return nil
 	}
-	s.portNames = portNames(update.Endpoints)
+	s.portNames, s.allPorts = portNames(update.Endpoints), len(s.endpoints[jobspec.AllPorts]) > 0
 	maps.DeleteFunc(s.listeners, func(port int, l *net.TCPListener) bool {
 		_, wanted := s.portNames[port]
 		if !wanted {
@@ -80,7 +83,7 @@ func portNames(endpoints []Endpoint) map[int]string {
 	add := func(port int, name string) {
 		if other, taken := names[port]; taken && other != name {
 			ambiguous[port] = true
-		} else if port != 0 && len(names) < MaxListeners {
+		} else if port != 0 && name != jobspec.AllPorts && len(names) < MaxListeners {
 			names[port] = name
 		}
 	}
@@ -88,13 +91,21 @@ func portNames(endpoints []Endpoint) map[int]string {
 		add(e.Port, e.PortName)
 	}
 	for _, e := range endpoints {
-		if _, digits, err := net.SplitHostPort(e.Address); err == nil {
-			port, _ := strconv.Atoi(digits)
+		add(portOf(e.Address), e.PortName)
+	}
+	for _, e := range endpoints {
+		if port := portOf(e.Published); names[port] == "" { // it gives way to a number in the spec's ports
 			add(port, e.PortName)
 		}
 	}
 	maps.DeleteFunc(names, func(port int, _ string) bool { return ambiguous[port] })
 	return names
+}
+
+func portOf(address string) int {
+	_, digits, _ := net.SplitHostPort(address)
+	port, _ := strconv.Atoi(digits)
+	return port
 }
 
 func (p *proxy) listenLocked(s *service, port int) error {
@@ -119,7 +130,7 @@ func (p *proxy) forward(c *net.TCPConn, s *service, port int, settled func()) {
 	if !ok {
 		return
 	}
-	server, err := p.connect(s, portName)
+	server, err := p.connect(s, portName, port)
 	if err != nil {
 		p.note("connect "+s.name, nil, "cannot connect to %s.svc.dc:%d: %v", s.name, port, err)
 		return
@@ -133,8 +144,11 @@ type refusal string
 
 func (r refusal) Error() string { return string(r) }
 
-// connect tries the healthy tasks in turn.
-func (p *proxy) connect(s *service, portName string) (leg, error) {
+// errClosed is the answer of a task that exposes all ports, for one that is not open.
+var errClosed = errors.New("nothing listens on that port")
+
+// connect tries the healthy tasks in turn. The number of the port counts only for jobspec.AllPorts.
+func (p *proxy) connect(s *service, portName string, port int) (leg, error) {
 	last := errors.New("it has no healthy task")
 	for deadline := time.Now().Add(retryFor); time.Now().Before(deadline); time.Sleep(retryPause) {
 		var all []Endpoint
@@ -143,11 +157,17 @@ func (p *proxy) connect(s *service, portName string) (leg, error) {
 			all, first = s.nextLocked(portName)
 			return len(all) > 0
 		})
+		closed := 0
 		for i := range uint(len(all)) {
 			e := all[(first+i)%uint(len(all))]
-			server, err := p.reach(s, e)
+			server, err := p.reach(s, e, port)
 			if _, refused := errors.AsType[refusal](err); err == nil || refused {
 				return server, err
+			}
+			if err == errClosed {
+				if closed++; closed == len(all) {
+					return leg{}, err
+				}
 			}
 			if last = fmt.Errorf("%s: %w", e.Address, err); i > 0 && time.Now().After(deadline) {
 				break
@@ -169,7 +189,7 @@ func (s *service) nextLocked(portName string) ([]Endpoint, uint) {
 }
 
 // reach connects to one task.
-func (p *proxy) reach(s *service, e Endpoint) (_ leg, err error) {
+func (p *proxy) reach(s *service, e Endpoint, port int) (_ leg, err error) {
 	var id *identity
 	if e.Private {
 		if id, err = p.awaitIdentity(); err != nil {
@@ -195,7 +215,13 @@ func (p *proxy) reach(s *service, e Endpoint) (_ leg, err error) {
 		return nil
 	}))
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout))
-	if err := readStatus(secure); err != nil {
+	if e.PortName == jobspec.AllPorts {
+		err = binary.Write(secure, binary.BigEndian, uint16(port))
+	}
+	if err == nil {
+		err = readStatus(secure)
+	}
+	if err != nil {
 		c.Close()
 		return leg{}, err
 	}
@@ -217,6 +243,8 @@ func readStatus(secure *tls.Conn) error {
 		return nil
 	case statusRefused:
 		return refusal(text)
+	case statusClosed:
+		return errClosed
 	}
 	return errors.New(string(text))
 }

@@ -17,9 +17,9 @@ const (
 	ControlFD   = 3 + iota // a Unix listener, which the daemon dials
 	ShimFD                 // a pidfd of the task's shim
 	TaskFD                 // the task's network namespace
-	GatewayFD              // the gateway's; closed if Setup.Connect is empty
+	GatewayFD              // the gateway's; closed unless Setup.HasGateway
 	ResolverFD             // a UDP socket in it, likewise
-	FirstPortFD            // a TCP listener of the host for each of Setup.Ports
+	FirstPortFD            // a TCP listener of the host for each of Setup.Ports and Setup.Published, then Setup's others
 )
 
 // Argument, as the last on its command line, makes the shim's program a proxy.
@@ -34,13 +34,65 @@ var (
 	GatewayAddress = netip.AddrFrom4([4]byte{198, 18, 0, 1}) // also of the resolver
 	// ServiceRange has an address for each name in Setup.Connect.
 	ServiceRange = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 1, 0}), 24)
+	// DirectRange has the addresses above. The proxy holds the SYNs for all others, if Setup.Holds is set.
+	DirectRange = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, 0}), 23)
+	// HeldRange has a second address for each name in Setup.Connect.
+	HeldRange = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 2, 0}), 24)
+	// PrivateRange has all of these.
+	PrivateRange = netip.PrefixFrom(DirectRange.Addr(), 22)
 )
+
+// ResolverPort is that of DNS.
+const ResolverPort = 53
+
+// HeldAddress is the address in HeldRange of a service in connect.
+func HeldAddress(connect []string, name string) netip.Addr {
+	address := HeldRange.Addr()
+	for _, item := range connect {
+		if address = address.Next(); item == name || strings.HasSuffix(item, "/"+name) {
+			break
+		}
+	}
+	return address
+}
+
+// PublicHost is where a node with that address listens for clients from outside the cluster: on all addresses, unless
+// the cluster itself is on the loopback.
+func PublicHost(node string) string {
+	if address, _ := netip.ParseAddr(node); address.IsLoopback() || node == "localhost" {
+		return node
+	}
+	return ""
+}
 
 // A Setup is what a proxy takes from its task's spec.
 type Setup struct {
 	Cluster, Job    string
 	Connect, Accept []string // each is NAME or OWNER/NAME
-	Ports           []int    // on which the task listens in its namespace
+	Ports           []int    // on which the task listens in its namespace; AnyPort lets the client choose
+
+	Published  []int                 `json:",omitempty"` // like Ports, for plain TCP from anybody
+	Ingress    []int                 `json:",omitempty"` // those of Ports that the ingress may reach
+	OwnAddress bool                  `json:",omitempty"` // the task is dialled at TaskAddress, from the gateway
+	Hosts      map[string]netip.Addr `json:",omitempty"` // further names that the task resolves
+	Egress     *Egress               `json:",omitempty"`
+
+	HasGateway bool `json:",omitempty"`
+	// Holds says that two more descriptors follow: a packet socket for the task's SYNs, and a raw IP socket. If the
+	// kernel cannot do that, CannotHold says why.
+	Holds      bool   `json:",omitempty"`
+	CannotHold string `json:",omitempty"`
+	// LocalResolver says that the last descriptor is a UDP socket for DNS in the task's namespace.
+	LocalResolver bool `json:",omitempty"`
+}
+
+// AnyPort stands for jobspec.AllPorts in Setup.Ports.
+const AnyPort = 0
+
+// Egress lets a task connect to the outside.
+type Egress struct {
+	UID, GID     int    // to which the connections belong, for the host's firewall; 0 for the proxy's own
+	ResolverFile string // the host's resolv.conf
 }
 
 // SplitOwner splits an item of Connect or Accept. The owner may be empty.
@@ -78,6 +130,8 @@ type Endpoint struct {
 	PortName string
 	Port     int  // the number in the service's spec; 0 if the node has chosen it
 	Private  bool // a proxy listens there
+
+	Published string `json:",omitempty"` // the address that /dc/svc lists in place of Address
 }
 
 // A Placement is the claim that a job has a task on a node.
@@ -103,7 +157,8 @@ type Report struct {
 }
 
 // protocolName is the ALPN name of connections between proxies. After the handshake the server sends a status, a byte
-// with the length of a text, and that text. If the status is statusConnected, the task's own bytes follow.
+// with the length of a text, and that text. If the status is statusConnected, the task's own bytes follow. At
+// the port jobspec.AllPorts, the client first sends the port that it wants, in two bytes.
 const protocolName = "dc-private/1"
 
 type status byte
@@ -112,4 +167,5 @@ const (
 	statusConnected   status = iota
 	statusRefused            // the client may not connect to this job
 	statusUnavailable        // another task may take the connection
+	statusClosed             // nothing listens on the port that the client has chosen
 )

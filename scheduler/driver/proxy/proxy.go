@@ -31,10 +31,12 @@ const (
 
 type proxy struct {
 	Setup
-	control       net.Listener
-	ports         []*net.TCPListener
-	resolver      net.PacketConn
-	task, gateway namespace
+	control                net.Listener
+	ports                  []*net.TCPListener // for Ports, and then for Published
+	resolvers              []net.PacketConn
+	streamResolver         *net.TCPListener // nil without Egress
+	held                   *held            // nil without Holds
+	task, gateway, outside namespace
 
 	inbound, outbound chan struct{} // a token for each connection
 	reports           chan Report
@@ -62,6 +64,7 @@ func newProxy(setup Setup) *proxy {
 	for _, item := range setup.Connect {
 		address = address.Next()
 		s := newService(item, address)
+		s.heldAddress = HeldAddress(setup.Connect, s.name)
 		p.services[s.name] = s
 	}
 	return p
@@ -69,11 +72,22 @@ func newProxy(setup Setup) *proxy {
 
 func (p *proxy) start() {
 	go p.serveDaemons()
-	if p.resolver != nil {
-		go p.serveDNS()
+	for _, socket := range p.resolvers {
+		go p.serveDNS(socket)
 	}
-	for i, l := range p.ports {
-		p.serve(l, func(c *net.TCPConn) { p.admit(c, p.Ports[i]) })
+	if p.streamResolver != nil {
+		p.busy.Go(func() {
+			p.accept(p.streamResolver, func(c *net.TCPConn) { p.handle(c, p.outbound, p.answerStream) })
+		})
+	}
+	if p.held != nil {
+		go p.serveSYNs()
+	}
+	for i, port := range p.Ports {
+		p.serve(p.ports[i], func(c *net.TCPConn) { p.admit(c, port) })
+	}
+	for i, port := range p.Published {
+		p.serve(p.ports[len(p.Ports)+i], func(c *net.TCPConn) { p.admitPlain(c, port) })
 	}
 }
 
@@ -82,6 +96,9 @@ func (p *proxy) start() {
 func (p *proxy) drain() {
 	for _, l := range p.ports {
 		l.Close()
+	}
+	if p.streamResolver != nil {
+		p.streamResolver.Close()
 	}
 	p.change(func() {
 		p.ended = true

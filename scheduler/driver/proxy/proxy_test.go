@@ -133,7 +133,7 @@ func TestWhoMayConnect(t *testing.T) {
 		client.identity.authorities = server.identity.authorities
 		e, _ := serveTask(t, server, "")
 		e.Private = !tc.plain
-		l, err := client.reach(client.services["db"], e)
+		l, err := client.reach(client.services["db"], e, 80)
 		if err == nil {
 			l.socket.Close()
 		}
@@ -145,7 +145,7 @@ func TestWhoMayConnect(t *testing.T) {
 
 func TestAJobThatHasLeftItsNodeIsRefused(t *testing.T) {
 	p := proxyOf(t, must(pki.NewAuthority(cluster)), db, Setup{Accept: []string{"web"}})
-	if err := p.judge(db, web); err != nil {
+	if err := p.judge(db, web, 80); err != nil {
 		t.Errorf("without a daemon: %v", err)
 	}
 	ours, theirs := net.Pipe()
@@ -163,13 +163,13 @@ func TestAJobThatHasLeftItsNodeIsRefused(t *testing.T) {
 			}
 		}
 	}()
-	for deadline := time.Now().Add(time.Minute); p.judge(db, web) == nil; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); p.judge(db, web, 80) == nil; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("it is still accepted")
 		}
 	}
 	ours.Close()
-	if err := p.judge(db, web); err == nil {
+	if err := p.judge(db, web, 80); err == nil {
 		t.Error("the refusal has ended with the daemon")
 	}
 }
@@ -219,7 +219,7 @@ func TestTheLogNamesAServiceThatHasNeverHadATask(t *testing.T) {
 		query := dnsmessage.Message{Questions: []dnsmessage.Question{
 			{Name: dnsmessage.MustNewName("db.svc.dc."), Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET},
 		}}
-		must(p.answer(must(query.Pack())))
+		must(p.answer("udp", must(query.Pack())))
 		if len(p.reports) != 1 || !strings.Contains((<-p.reports).Note, "db.svc.dc") {
 			t.Error("there is no note about it")
 		}

@@ -70,7 +70,11 @@ func (s *plainStream) isClosed() (closed bool) {
 
 // dial connects in a namespace; nil is the host's.
 func dial(in namespace, network, address string) (*net.TCPConn, error) {
-	c, err := (&net.Dialer{Timeout: dialTimeout, Control: in}).Dial(network, address)
+	return dialFor(dialTimeout, in, network, address)
+}
+
+func dialFor(timeout time.Duration, in namespace, network, address string) (*net.TCPConn, error) {
+	c, err := (&net.Dialer{Timeout: timeout, Control: in}).Dial(network, address)
 	if err != nil {
 		return nil, err
 	}

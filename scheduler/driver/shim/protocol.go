@@ -66,6 +66,7 @@ type Brief struct {
 
 	PrivateNetwork bool   `json:",omitempty"` // the shim has a network namespace of its own
 	Resolver       []byte `json:",omitempty"` // replaces the host's resolv.conf
+	Hosts          []byte `json:",omitempty"` // replaces its /etc/hosts, in a private network
 	HasSecrets     bool   `json:",omitempty"`
 	OwnProgram     bool   `json:",omitempty"` // the sandbox has ProgramPath
 	Contained      bool   `json:",omitempty"`

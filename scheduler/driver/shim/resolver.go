@@ -12,7 +12,10 @@ import (
 // ResolverPath is the file that Brief.Resolver replaces.
 const ResolverPath = etcPath + "/resolv.conf"
 
-const etcPath = "/etc"
+const (
+	etcPath   = "/etc"
+	hostsPath = etcPath + "/hosts"
+)
 
 // ownsEtc tells whether the directory /etc is the sandbox's own. When the host replaces or removes a file, the kernel
 // takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver.
@@ -25,7 +28,7 @@ func (b *builder) resolver(s *shim) {
 	real, err := filepath.EvalSymlinks(ResolverPath)
 	switch {
 	case s.ownsEtc():
-		b.etc()
+		b.etc(s.Hosts)
 		b.do("write", ResolverPath, func() error { return os.WriteFile(root+ResolverPath, text, 0o644) })
 	case strings.HasPrefix(real, "/run/"):
 		if text == nil {
@@ -45,15 +48,19 @@ func (b *builder) resolver(s *shim) {
 	}
 }
 
-// etc makes a directory with all entries of the host's /etc but resolv.conf.
-func (b *builder) etc() {
+// etc makes a directory with all entries of the host's /etc but resolv.conf. If hosts is not nil, it replaces the
+// host's file.
+func (b *builder) etc(hosts []byte) {
 	var entries []fs.DirEntry
 	b.mkdir(0o755, root+etcPath)
 	b.do("list", etcPath, func() (err error) { entries, err = os.ReadDir(etcPath); return err })
 	for _, e := range entries {
-		if path := etcPath + "/" + e.Name(); path != ResolverPath {
+		if path := etcPath + "/" + e.Name(); path != ResolverPath && (path != hostsPath || hosts == nil) {
 			b.do("mount", path, func() error { return mirror(path, e.Type()) })
 		}
+	}
+	if hosts != nil {
+		b.do("write", hostsPath, func() error { return os.WriteFile(root+hostsPath, hosts, 0o644) })
 	}
 }
 

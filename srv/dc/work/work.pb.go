@@ -1603,7 +1603,7 @@ type Version struct {
 	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as another user
 	Warnings      []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Delegation    *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
-	AnyLocal      bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root
+	AnyLocal      bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root, and publish privileged ports
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3180,6 +3180,7 @@ type Assignment struct {
 	Delegation    *Delegation            `protobuf:"bytes,11,opt,name=delegation,proto3" json:"delegation,omitempty"` // see Version
 	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
+	LowPorts      bool                   `protobuf:"varint,30,opt,name=low_ports,json=lowPorts,proto3" json:"low_ports,omitempty"` // its tasks may publish privileged ports
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3305,6 +3306,13 @@ func (x *Assignment) GetBreakpoints() *Breakpoints {
 	return nil
 }
 
+func (x *Assignment) GetLowPorts() bool {
+	if x != nil {
+		return x.LowPorts
+	}
+	return false
+}
+
 type Allocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Task          uint32                 `protobuf:"varint,1,opt,name=task,proto3" json:"task,omitempty"`
@@ -3405,7 +3413,8 @@ type Endpoint struct {
 	ServicePort   uint32                 `protobuf:"varint,4,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"` // the number that the task listens on inside its private network
 	Private       bool                   `protobuf:"varint,5,opt,name=private,proto3" json:"private,omitempty"`                            // the address speaks mutual TLS
 	PortName      string                 `protobuf:"bytes,6,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
-	Keep          bool                   `protobuf:"varint,7,opt,name=keep,proto3" json:"keep,omitempty"` // its task outlives its node's lease
+	Keep          bool                   `protobuf:"varint,7,opt,name=keep,proto3" json:"keep,omitempty"`          // its task outlives its node's lease
+	Published     string                 `protobuf:"bytes,8,opt,name=published,proto3" json:"published,omitempty"` // the address at which a private port takes plain TCP, if it has one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3487,6 +3496,13 @@ func (x *Endpoint) GetKeep() bool {
 		return x.Keep
 	}
 	return false
+}
+
+func (x *Endpoint) GetPublished() string {
+	if x != nil {
+		return x.Published
+	}
+	return ""
 }
 
 // A Load is a node and what is placed on it.
@@ -4045,6 +4061,7 @@ type Placed struct {
 	Secrets       []string               `protobuf:"bytes,8,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Tasks         []uint32               `protobuf:"varint,9,rep,packed,name=tasks,proto3" json:"tasks,omitempty"`
 	Narrowed      bool                   `protobuf:"varint,10,opt,name=narrowed,proto3" json:"narrowed,omitempty"` // only mounts are allowed, even if there are none
+	Host          bool                   `protobuf:"varint,20,opt,name=host,proto3" json:"host,omitempty"`         // its tasks have no sandbox
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4145,6 +4162,13 @@ func (x *Placed) GetTasks() []uint32 {
 func (x *Placed) GetNarrowed() bool {
 	if x != nil {
 		return x.Narrowed
+	}
+	return false
+}
+
+func (x *Placed) GetHost() bool {
+	if x != nil {
+		return x.Host
 	}
 	return false
 }
@@ -4869,7 +4893,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
 	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
-	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xc3\x03\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xe0\x03\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -4887,7 +4911,8 @@ const file_work_proto_rawDesc = "" +
 	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x18\n" +
 	"\aversion\x18\f \x01(\rR\aversion\x129\n" +
-	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xaf\x01\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x1b\n" +
+	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\"\xaf\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -4896,7 +4921,7 @@ const file_work_proto_rawDesc = "" +
 	"\astarted\x18\x04 \x01(\bR\astarted\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\x12\x12\n" +
 	"\x04kill\x18\x06 \x01(\bR\x04kill\x12\x1b\n" +
-	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xba\x01\n" +
+	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xd8\x01\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x12\n" +
@@ -4904,7 +4929,8 @@ const file_work_proto_rawDesc = "" +
 	"\fservice_port\x18\x04 \x01(\rR\vservicePort\x12\x18\n" +
 	"\aprivate\x18\x05 \x01(\bR\aprivate\x12\x1b\n" +
 	"\tport_name\x18\x06 \x01(\tR\bportName\x12\x12\n" +
-	"\x04keep\x18\a \x01(\bR\x04keep\"r\n" +
+	"\x04keep\x18\a \x01(\bR\x04keep\x12\x1c\n" +
+	"\tpublished\x18\b \x01(\tR\tpublished\"r\n" +
 	"\x04Load\x12$\n" +
 	"\x04node\x18\x01 \x01(\v2\x10.dc.work.v1.NodeR\x04node\x12\x1a\n" +
 	"\breserved\x18\x02 \x03(\x03R\breserved\x12\x12\n" +
@@ -4965,7 +4991,7 @@ const file_work_proto_rawDesc = "" +
 	"\bnarrowed\x18\x04 \x01(\bR\bnarrowed\x12\x1e\n" +
 	"\n" +
 	"withdrawal\x18\x05 \x01(\x04R\n" +
-	"withdrawal\"\xfc\x02\n" +
+	"withdrawal\"\x90\x03\n" +
 	"\x06Placed\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
@@ -4979,7 +5005,8 @@ const file_work_proto_rawDesc = "" +
 	"\asecrets\x18\b \x03(\tR\asecrets\x12\x14\n" +
 	"\x05tasks\x18\t \x03(\rR\x05tasks\x12\x1a\n" +
 	"\bnarrowed\x18\n" +
-	" \x01(\bR\bnarrowed\x1a9\n" +
+	" \x01(\bR\bnarrowed\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\bR\x04host\x1a9\n" +
 	"\vMountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"g\n" +

@@ -14,6 +14,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/pki"
+	"missingos/srv/svc"
 	"missingos/srv/tree"
 )
 
@@ -23,7 +24,7 @@ func (b *set) networkTree() tree.Tree {
 		host, _, _ := net.SplitHostPort(env.Address)
 		networks := network.New(dc.WithPrincipal(context.Background(), dc.System(env.Node)), network.Config{
 			Cluster: env.Cluster, Host: host, Renewed: env.Renewed, ClockOffset: env.ClockOffset,
-			Sign: authclient.New(env.Client).SignJob, Watch: b.watchEndpoints,
+			Sign: authclient.New(env.Client).SignJob, Watch: b.watchEndpoints, ResolverFile: svc.HostConf,
 			Placed: func(ctx context.Context, claim proxy.Placement) (bool, error) {
 				return isPlaced(ctx, env.Standing, claim)
 			},
@@ -56,6 +57,7 @@ func (b *set) watchEndpoints(ctx context.Context, name string, tell func([]proxy
 		for _, e := range s.Endpoints {
 			all = append(all, proxy.Endpoint{
 				Address: e.Address, PortName: e.PortName, Port: int(e.ServicePort), Private: e.Private,
+				Published: e.Published,
 			})
 		}
 		tell(all)
