@@ -71,6 +71,7 @@ func Commands() []*Command {
 		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),
+		endingWithin(cleanupGrace, imageCommands()...),
 		endingSoon(volumeCommands()), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
 		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),

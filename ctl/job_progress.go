@@ -15,7 +15,7 @@ import (
 const lookEvery = 200 * time.Millisecond
 
 type jobStatus struct {
-	Phase, Type, Update, Reason, Problem, Detail                                    string
+	Phase, Type, Update, Reason, Problem, Detail, Pulling                           string
 	Desired, Running, Ready, Pending, Succeeded, Failed, Stopped, Version, Outdated int
 	OOM                                                                             int
 }
@@ -37,9 +37,9 @@ func (s *jobStatus) problemLine() string {
 	return s.Problem + ": " + s.Detail + "\n"
 }
 
-// isWaiting tells whether a job waits for other jobs or for a node. That time does not count for update.deadline.
+// isWaiting tells whether a job waits for other jobs, its image or a node. That does not count for update.deadline.
 func (s *jobStatus) isWaiting() bool {
-	return s.Phase == "waiting" || s.Pending > 0 && s.Problem != "restart-loop"
+	return s.Phase == "waiting" || s.Pulling != "" || s.Pending > 0 && s.Problem != "restart-loop"
 }
 
 // isOverdue tells whether a service's tasks have run for update.deadline without getting ready. The scheduler applies
@@ -92,14 +92,17 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 		if err := readStatus(dir+"/status", &s); err != nil {
 			return err
 		}
-		version = cmp.Or(version, s.Version) // a later one is its rollback, or has replaced it
+		followed := s.endless() && s.Pulling == "" // an update gets its version after its pull
+		if followed {
+			version = cmp.Or(version, s.Version) // a later one is its rollback, or has replaced it
+		}
 		if s.isWaiting() {
 			began = time.Now()
 		}
 		switch why := whyOf(dir); {
-		case s.endless() && (s.Update == "halted" || s.Update == "done" && (s.Version != version || s.Reason != "")):
+		case followed && (s.Update == "halted" || s.Update == "done" && (s.Version != version || s.Reason != "")):
 			return say(why, false)
-		case s.endless() && s.Phase == "running" && s.Update == "done" && s.Ready == s.Desired && s.Ready > 0:
+		case followed && s.Phase == "running" && s.Update == "done" && s.Ready == s.Desired && s.Ready > 0:
 			return say("ready\n", true)
 		case s.isOverdue(dir, time.Since(began)):
 			return say(s.problemLine()+why, false)

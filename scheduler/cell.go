@@ -151,7 +151,7 @@ func (c *Cell) Update(change *work.Change, news *News) {
 	for _, v := range change.Versions {
 		if j := c.jobs[v.Job]; j.Versions[v.Number] == nil {
 			j.Versions[v.Number] = newVersion(j, v)
-		} else if j.Stages != nil { // its splits have been located
+		} else if j.Stages != nil || j.Versions[v.Number].Record.Pull != nil { // it has its splits, or its image
 			j.Versions[v.Number].Record = v
 		}
 	}
@@ -262,6 +262,9 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	j.Tasks = append(j.Tasks, make([]*work.Task, int(is.Top)-len(j.Tasks))...)
 	halted := was.Phase != is.Phase || was.Paused != is.Paused || was.Freeze.GetUntilMs() != is.Freeze.GetUntilMs()
 	halted = halted || was.Breakpoints.GetRevision() != is.Breakpoints.GetRevision()
+	if was.Pull != is.Pull {
+		note(&news.Jobs, j.Id)
+	}
 	if halted || was.Version != is.Version || was.Count != is.Count || was.Update != is.Update || was.FiredMs != is.FiredMs {
 		note(&news.Jobs, j.Id)
 	}

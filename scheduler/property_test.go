@@ -26,28 +26,36 @@ func anyCommand(t *rapid.T) string {
 		if job == "y" || job == "e" {
 			shape = ""
 		}
+		if job == "t" && !strings.Contains(shape, "together") {
+			shape += of("| update.surge=1| update.surge=2")
+		}
+		shape += of("||| image=app")
 		kind := map[string]string{"s": "type=service", "t": "type=service", "y": "type=system", "e": "type=each", "c": "schedule=@hourly", "b": of("|after=a|retries=1")}[job]
 		return strings.Join([]string{"run", job, kind, shape, of("|cpu=2|cpu=3|memory=2G"), of("|priority=10|priority=90"), of("||ports=p=80|preemptible|constraint=rack==a")}, " ")
 	case "ctl":
 		return "ctl " + job + of(" start| stop| kill| restart| scale 2| scale 5| rollback| promote| pause| thaw| forget|/0 move|/1 stop|/1 restart")
 	case "tell":
-		return of("ready|ready|unready|succeed|fail|why") + " " + job + of("| 0| 1")
+		return of("ready|ready|unready|succeed|fail|why|pulled|unpulled") + " " + job + of("| 0| 1")
 	case "node":
-		return strings.ReplaceAll(of("lose N|drain N|node N rack=a|node N rack=b|slack N cpu=2 memory=2G|slack N"), "N", node)
+		return strings.ReplaceAll(of("lose N|drain N|node N rack=a images=true|node N rack=b images=true|slack N cpu=2 memory=2G|slack N"), "N", node)
 	case "other":
 		return of("after 2s|after 11s|after 1h|failover|user 1|user 0|quota cpu=5|quota")
 	}
 	return "obey"
 }
 
-// The same histories in every run. For others: -rapid.seed N -rapid.checks 10000.
-func TestProperties(t *testing.T) {
+// fixSeed gives the same histories in every run. For others: -rapid.seed N -rapid.checks 10000.
+func fixSeed() {
 	if seed := flag.Lookup("rapid.seed").Value; seed.String() == "0" {
 		must(0, seed.Set("1"))
 	}
+}
+
+func TestProperties(t *testing.T) {
+	fixSeed()
 	rapid.Check(t, func(t *rapid.T) {
 		s := &stage{World: cell.NewWorld()}
-		s.play("node 1,2 rack=a; node 3 rack=b")
+		s.play("node 1,2 rack=a images=true; node 3 rack=b")
 		var late *work.Plan
 		for _, command := range rapid.SliceOfN(rapid.Custom(anyCommand), maxCommands/2, maxCommands).Draw(t, "commands") {
 			if s.do(command); late != nil && command != "failover" { // the command came between a plan and its commit
@@ -149,6 +157,9 @@ func (s *stage) checkJobs(t *rapid.T) {
 			t.Fatalf("%d tasks are active and %d ready of %v", active, ready, j.Job)
 		}
 		v := j.Versions[j.Effective]
+		if v.Record.Pull != nil && (j.Top > 0 || j.Pull == 0 && j.Phase != work.Job_STOPPING) {
+			t.Fatalf("a job without its image has had tasks, or has no pull: %v", j.Job)
+		}
 		if j.Pending() == 0 || j.Phase != work.Job_RUNNING || j.Paused || s.ending() {
 			continue
 		}

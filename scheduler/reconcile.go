@@ -12,6 +12,7 @@ import (
 type demand struct {
 	job     *Job
 	indexes []uint32 // of the tasks that it is to have
+	extras  []uint32 // of the extra tasks that an update lacks
 	asks    []*ask
 	slots   int      // how many more may be on nodes
 	delayed []uint32 // tasks that wait after a failure
@@ -45,7 +46,7 @@ func (r *round) reconcile(j *Job) *demand {
 	case j.Freeze != nil:
 		r.awaitThaw(d)
 		return d
-	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil:
+	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil || j.latest().Record.Pull != nil:
 		return d
 	case j.Kind == work.Job_CRON:
 		if j.Held == "" {
@@ -155,7 +156,7 @@ func (r *round) trim(d *demand) {
 		if !r.stays(t) || r.closed() {
 			continue
 		}
-		desired := t.Index < j.Count
+		desired := t.Index < j.Count || j.isExtra(t)
 		if j.Kind.PerNode() {
 			_, desired = slices.BinarySearch(d.indexes, t.Index)
 		}
@@ -178,15 +179,18 @@ func replaced(j *Job) string { return fmt.Sprintf("replaced by version %d", j.Ve
 // gather finds the tasks that may be placed now.
 func (r *round) gather(d *demand) {
 	j := d.job
-	if d.slots = len(d.indexes); j.latest().Parallel > 0 {
+	if d.slots = len(d.indexes) + len(d.extras); j.latest().Parallel > 0 {
 		d.slots = j.latest().Parallel - int(j.Active())
 	}
-	for nth, index := range d.indexes {
+	for nth, index := range append(d.indexes, d.extras...) {
 		t := j.task(index)
 		if !j.Due(t) {
 			continue
 		}
-		version := j.wanted(nth, t)
+		version := j.Effective
+		if nth < len(d.indexes) {
+			version = j.wanted(nth, t)
+		}
 		if t.GetVersion() == version && t.NotBeforeMs > r.now {
 			d.wait.until(t.NotBeforeMs)
 			d.delayed = append(d.delayed, index)

@@ -24,10 +24,14 @@ type survey struct {
 	failure            string // of an update
 }
 
-// roll replaces outdated tasks of a service while fewer than update.parallel are unwell. It gives false if
-// it has given up an update: then nothing is to be placed.
+// roll replaces outdated tasks of a service while fewer than update.parallel are unwell, or with update.surge while
+// more extra tasks are healthy. It gives false if it has given up an update: then nothing is to be placed.
 func (r *round) roll(d *demand) bool {
 	j, policy, s := d.job, d.job.latest().Update, r.survey(d)
+	spared, surging := policy.Parallel, j.surge() > 0 && j.Update != work.Job_DONE
+	if surging {
+		spared = r.tendExtras(d, &s)
+	}
 	if s.failure != "" {
 		decision := &work.Decision{What: work.Decision_HALT, Reason: fmt.Sprintf("the update to version %d has failed: %s", j.Version, s.failure)}
 		if policy.Rollback {
@@ -36,15 +40,15 @@ func (r *round) roll(d *demand) bool {
 		r.decide(j, decision)
 		return false
 	}
-	d.wait.Health = j.updating() || len(s.draining) > 0
-	budget := policy.Parallel - s.unwell
+	d.wait.Health = j.updating() || len(s.draining) > 0 || surging
+	budget := spared - s.unwell
 	for _, t := range s.outdated {
 		if (budget > 0 || t.ReadyMs == 0) && !r.closed() { // one that serves nobody costs nothing
 			budget -= int(min(t.ReadyMs, 1))
 			r.evict(j, t, work.Task_UPDATED, replaced(j))
 		}
 	}
-	d.draining, d.budget = s.draining, budget
+	d.draining, d.budget = s.draining, budget-spared+policy.Parallel
 	switch {
 	case !j.updating():
 	case len(s.outdated) > 0 || s.unwell > 0:

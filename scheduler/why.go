@@ -28,6 +28,9 @@ func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
 	if j.Held != "" {
 		lines = append(lines, "no task starts while its user may not submit the job: "+j.Held)
 	}
+	if p := c.jobs[j.Pull]; p != nil {
+		lines = append(lines, whyPull(c, j, p, nowMs))
+	}
 	if j.Cleaning() {
 		lines = append(lines, "the job ends when its scratch files in /dc/data have been removed")
 	}
@@ -45,6 +48,20 @@ func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
 		lines = append(lines, fmt.Sprintf("task %d: runs again in %v; attempt %d: %s", index, time.Duration(t.NotBeforeMs-nowMs)*time.Millisecond, t.Attempt, t.Reason))
 	}
 	return lines[:min(len(lines), maxWhyLines)]
+}
+
+// whyPull describes the job p, which pulls an image for j.
+func whyPull(c *Cell, j, p *Job, nowMs int64) string {
+	who := "the update"
+	if j.latest().Record.Pull != nil {
+		who = "the job"
+	}
+	if t := p.task(0); t.Active() {
+		return fmt.Sprintf("%s waits for %s, which %s has been pulling for %v", who, j.Pulling, c.byID[t.Node].Name,
+			(time.Duration(nowMs-t.PlacedMs) * time.Millisecond).Round(time.Second))
+	}
+	why := strings.TrimPrefix(strings.Join(Why(c, p, nowMs), "; "), "task 0: ")
+	return fmt.Sprintf("%s waits for %s, whose pull has no node: %s", who, j.Pulling, why)
 }
 
 func (r *round) explain(d *demand) (lines []string) {

@@ -12,7 +12,7 @@ require (
 	github.com/minio/minio-go/v7 v7.4.1
 	github.com/valyala/fasthttp v1.73.0
 	github.com/versity/versitygw v1.8.0
-	golang.org/x/sync v0.24.0
+	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.49.0
 	missingos v0.0.0
 )

@@ -28,6 +28,8 @@ func (r *room) control() synth.Dir {
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
 		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
 		synth.Named{Name: "volumes.ctl", Node: r.volumesCtl(k + "/volumes.ctl")},
+		synth.Named{Name: "images", Node: table(k+"/images", "job image", r.images)},
+		synth.Named{Name: "images.ctl", Node: r.imagesCtl(k + "/images.ctl")},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)
 }

@@ -90,6 +90,9 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "ended", Value: when(s.EndedMs)},
 		{Key: "owner", Value: s.Owner.GetUid()},
 	}, stagePairs(s.Stages)...)
+	if s.Pulling != "" {
+		pairs = append(pairs, synth.Pair{Key: "pulling", Value: s.Pulling})
+	}
 	if s.OutOfMemory > 0 {
 		pairs = append(pairs, synth.Pair{Key: "oom", Value: s.OutOfMemory})
 	}

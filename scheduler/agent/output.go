@@ -19,7 +19,7 @@ const (
 	logPause = 100 * time.Millisecond
 	// maxReportedBytes is the longest output that is stored with the report of its task's end. A file for it would cost
 	// more than a short task does. The leader keeps these bytes in memory while the job is live.
-	maxReportedBytes = 256
+	maxReportedBytes = dc.MaxReportedOutput
 )
 
 // copyOutput appends the task's lines to its job's log until it has ended. The task never waits for it: what is gone by the time is left out, and said so.

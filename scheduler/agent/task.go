@@ -210,6 +210,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 			oom = nil
 			t.tellAgain()
 		case <-t.woken:
+		case <-s.noticed:
 		case <-s.overdue:
 			p.Abort()
 		case <-p.Done():
@@ -282,6 +283,8 @@ type steering struct {
 	deadline                        time.Duration
 	frozen, known                   bool             // one that was taken over may be either
 	overdue                         <-chan time.Time // when the shim should have killed it
+	signalAt                        time.Time        // when a task that is to stop gets its signal
+	noticed                         <-chan time.Time // fires then
 	watcher                         TaskWatcher      // nil until its job has breakpoints
 }
 
@@ -304,7 +307,7 @@ func (s *steering) steer() {
 		s.killed, s.overdue = true, time.After(min(killPatience, o.deadline-s.agent.cfg.Now()))
 		p.Order(shim.Order{Kill: true})
 		return
-	case o.al.Stop && !s.stopped:
+	case o.al.Stop && !s.stopped && s.withdrawn(time.Duration(o.al.WithdrawMs)*time.Millisecond):
 		s.stopped = true
 		p.Order(shim.Order{Stop: true})
 	}

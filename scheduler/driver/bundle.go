@@ -41,7 +41,7 @@ func imageName(data fs.FS, image string) (string, error) {
 func (p *Process) bundle(ctx context.Context) error {
 	d, t := p.driver, p.Task()
 	data := d.cfg.Data(ctx, t.Owner)
-	name, err := imageName(data, t.Spec.Image)
+	name, err := t.imagePath(data)
 	if err != nil {
 		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
 	}

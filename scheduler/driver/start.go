@@ -46,6 +46,8 @@ type Task struct {
 	Contained bool
 	// Secrets are the files of /run/secrets. They are never written to disk.
 	Secrets map[string][]byte `json:"-"`
+	// Pinned is the spec's image with its digest, if that is a reference.
+	Pinned string `json:",omitempty"`
 	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
 	ImageNote string
 	// Format013 tells whether the gate of 0.13 was open when the task started.
@@ -120,7 +122,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
-	if err := p.contain(ctx); err != nil {
+	if err := cmp.Or(p.providePuller(), p.contain(ctx)); err != nil {
 		return err
 	}
 	if p.Sandbox {

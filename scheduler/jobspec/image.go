@@ -4,6 +4,8 @@ import (
 	"maps"
 	"path"
 	"strings"
+
+	"missingos/srv/dc/imagestore"
 )
 
 // SplitImage splits PATH:TAG or PATH@DIGEST where PATH exists. A name that exists as a whole has no reference.
@@ -24,10 +26,13 @@ func SplitImage(name string, exists func(string) bool) (file, reference string) 
 }
 
 // ImagePaths lists the paths below /dc that the image's file may have: the whole name first, then what [SplitImage]
-// would try. It is nil without an image.
+// would try. It is nil without an image. For a reference it is the directory of all users' stores.
 func (s *Spec) ImagePaths() (paths []string) {
 	if s.Image == "" {
 		return nil
+	}
+	if !path.IsAbs(s.Image) {
+		return []string{"data/" + imagestore.Root}
 	}
 	name := strings.TrimPrefix(path.Clean(s.Image), "/dc/")
 	paths = append(paths, name)

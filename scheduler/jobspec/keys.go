@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 )
 
@@ -31,7 +32,8 @@ func (s *Spec) keys() []key {
 		{"args", command(&s.Args), "arguments that replace the Cmd of the image, or follow the command or script"},
 		{"expand", negated(&s.Verbatim), "replace $NAME in the words of commands with the task's variables"},
 		{"script", script(&s.Script), "in place of a command: a text that begins with #!"},
-		{"image", text(&s.Image, checkDataPath), "an OCI layout[:TAG], a tar or a root directory in /dc/data"},
+		{"image", text(&s.Image, checkImage), "NAME[:TAG] in a registry; an OCI layout, tar or directory in /dc/data"},
+		{"pull-secret", text(&s.PullSecret, policy.CheckSecretName), "a secret with Docker's config.json, for a pull"},
 		{"user", text(&s.User, checkUser), "the name or UID[:GID] that tasks run as; only root may name another user"},
 		{"host", boolean(&s.Host), "run as a plain process of the node, without a sandbox; for administrators"},
 		{"env", s.env(), "environment variables"},
@@ -88,6 +90,7 @@ func (s *Spec) keys() []key {
 	}, s.Live.keys("live", "the task is restarted"), []key{
 		{"live.grace", duration(&s.Live.Grace, 0), "how long a task may fail the check before it first passes"},
 		{"update.parallel", number(&s.Update.Parallel, 1, dc.MaxJobTasks), "tasks that are replaced or moved at once"},
+		{"update.surge", number(&s.Update.Surge, 0, dc.MaxPlanSteps), "extra tasks that are ready before old ones stop"},
 		{"update.canary", number(&s.Update.Canary, 0, dc.MaxJobTasks), "tasks that are replaced first; the others wait for promote"},
 		{"update.promote", boolean(&s.Update.Promote), "continue automatically when the canaries are healthy"},
 		{"update.healthy", duration(&s.Update.Healthy, 0), "how long a new task must have been ready"},

@@ -90,6 +90,8 @@ type Spec struct {
 
 	MapReduce MapReduce
 
+	PullSecret string // has the credentials for the registry of Image
+
 	Health, Live Check
 	Update       Update
 	Restart      Restart
@@ -122,6 +124,7 @@ func (c *Check) Wanted() bool { return c.HTTP != "" || c.TCP != "" || len(c.Comm
 // Update says how a service's tasks are replaced.
 type Update struct {
 	Parallel, Canary  int
+	Surge             int
 	Healthy, Deadline time.Duration
 	Rollback, Promote bool
 }
@@ -188,12 +191,14 @@ func (s *Spec) Requires() []Constraint {
 func (s *Spec) Shape() *work.Shape {
 	alike := *s
 	alike.Name, alike.Count, alike.Parallel, alike.After, alike.Update = "", 1, 0, nil, Update{}
+	alike.PullSecret = ""
 	digest := sha256.Sum256(alike.YAML())
 	shape := &work.Shape{
 		Kind: s.Kind, Count: uint32(s.Count), Need: s.Need.Slice(), Ports: s.StaticPorts(), Preemptible: s.Preemptible, Retries: uint32(s.Retries),
 		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
 		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On,
 	}
+	shape.Surge = uint32(s.Update.Surge)
 	if s.MapReduce.Enabled {
 		shape.Stages = &work.Stages{Reducers: uint32(s.MapReduce.Reducers)}
 	}

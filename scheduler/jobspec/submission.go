@@ -41,6 +41,7 @@ var keys013 = []string{
 	"oom", "end-lines", "volumes", "user", "args", "stop-signal", "disconnected",
 	"expand", "cpu-limit", "memory-limit", "restart.on",
 	"tmpfs", "shm", "health.grace", "health.disable",
+	"update.surge", "pull-secret",
 }
 
 // networkKeys013 are further ones.
@@ -99,6 +100,9 @@ func (s *Spec) value013() string {
 		if !envForm.MatchString(name) {
 			return "env"
 		}
+	}
+	if _, pulled := s.ImageRef(); pulled {
+		return "image"
 	}
 	if len(s.SecretFiles) > 0 {
 		return "secrets"

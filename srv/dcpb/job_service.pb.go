@@ -1377,6 +1377,186 @@ func (x *JobsRemoveVolumeRequest) GetPath() []byte {
 	return nil
 }
 
+type JobsImagesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Create        bool                   `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"` // the store
+	From          uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`     // asks for the uses by jobs from this id on; 0 for the architectures
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsImagesRequest) Reset() {
+	*x = JobsImagesRequest{}
+	mi := &file_job_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsImagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsImagesRequest) ProtoMessage() {}
+
+func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsImagesRequest.ProtoReflect.Descriptor instead.
+func (*JobsImagesRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *JobsImagesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsImagesRequest) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+func (x *JobsImagesRequest) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+type JobsImages struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         string                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	Architectures []string               `protobuf:"bytes,2,rep,name=architectures,proto3" json:"architectures,omitempty"`
+	Uses          []*JobsImages_Use      `protobuf:"bytes,3,rep,name=uses,proto3" json:"uses,omitempty"`
+	Next          uint64                 `protobuf:"varint,4,opt,name=next,proto3" json:"next,omitempty"` // the from of the next page, or 0
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsImages) Reset() {
+	*x = JobsImages{}
+	mi := &file_job_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsImages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsImages) ProtoMessage() {}
+
+func (x *JobsImages) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsImages.ProtoReflect.Descriptor instead.
+func (*JobsImages) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *JobsImages) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *JobsImages) GetArchitectures() []string {
+	if x != nil {
+		return x.Architectures
+	}
+	return nil
+}
+
+func (x *JobsImages) GetUses() []*JobsImages_Use {
+	if x != nil {
+		return x.Uses
+	}
+	return nil
+}
+
+func (x *JobsImages) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+type JobsImages_Use struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           string                 `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
+	Image         string                 `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsImages_Use) Reset() {
+	*x = JobsImages_Use{}
+	mi := &file_job_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsImages_Use) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsImages_Use) ProtoMessage() {}
+
+func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsImages_Use.ProtoReflect.Descriptor instead.
+func (*JobsImages_Use) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{27, 0}
+}
+
+func (x *JobsImages_Use) GetJob() string {
+	if x != nil {
+		return x.Job
+	}
+	return ""
+}
+
+func (x *JobsImages_Use) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
 var File_job_service_proto protoreflect.FileDescriptor
 
 const file_job_service_proto_rawDesc = "" +
@@ -1470,7 +1650,20 @@ const file_job_service_proto_rawDesc = "" +
 	"\x05local\x18\x02 \x03(\v2\x17.dc.work.v1.LocalVolumeR\x05local\"T\n" +
 	"\x17JobsRemoveVolumeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path2\xf6\b\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"f\n" +
+	"\x11JobsImagesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06create\x18\x02 \x01(\bR\x06create\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\x04R\x04from\"\xb6\x01\n" +
+	"\n" +
+	"JobsImages\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\tR\x05store\x12$\n" +
+	"\rarchitectures\x18\x02 \x03(\tR\rarchitectures\x12)\n" +
+	"\x04uses\x18\x03 \x03(\v2\x15.dc.v1.JobsImages.UseR\x04uses\x12\x12\n" +
+	"\x04next\x18\x04 \x01(\x04R\x04next\x1a-\n" +
+	"\x03Use\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\tR\x03job\x12\x14\n" +
+	"\x05image\x18\x02 \x01(\tR\x05image2\xad\t\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -1493,7 +1686,8 @@ const file_job_service_proto_rawDesc = "" +
 	"\x06Placed\x12\x18.dc.v1.JobsPlacedRequest\x1a\x11.dc.v1.JobsPlaced\x12@\n" +
 	"\vOpenVolumes\x12\x1d.dc.v1.JobsOpenVolumesRequest\x1a\x12.dc.v1.JobsVolumes\x12/\n" +
 	"\aVolumes\x12\x10.dc.v1.JobsQuery\x1a\x12.dc.v1.JobsVolumes\x12?\n" +
-	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText2\x7f\n" +
+	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
+	"\x06Images\x12\x18.dc.v1.JobsImagesRequest\x1a\x11.dc.v1.JobsImages2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -1513,7 +1707,7 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_job_service_proto_goTypes = []any{
 	(*LeasesBeginRequest)(nil),      // 0: dc.v1.LeasesBeginRequest
 	(*LeasesBeginReply)(nil),        // 1: dc.v1.LeasesBeginReply
@@ -1541,123 +1735,130 @@ var file_job_service_proto_goTypes = []any{
 	(*JobsOpenVolumesRequest)(nil),  // 23: dc.v1.JobsOpenVolumesRequest
 	(*JobsVolumes)(nil),             // 24: dc.v1.JobsVolumes
 	(*JobsRemoveVolumeRequest)(nil), // 25: dc.v1.JobsRemoveVolumeRequest
-	nil,                             // 26: dc.v1.JobsTasks.NodesEntry
-	nil,                             // 27: dc.v1.JobsEvents.NodesEntry
-	(*Header)(nil),                  // 28: dc.v1.Header
-	(*work.Attempt)(nil),            // 29: dc.work.v1.Attempt
-	(*work.Control)(nil),            // 30: dc.work.v1.Control
-	(*work.Settings)(nil),           // 31: dc.work.v1.Settings
-	(*work.Job)(nil),                // 32: dc.work.v1.Job
-	(*work.Version)(nil),            // 33: dc.work.v1.Version
-	(*work.Task)(nil),               // 34: dc.work.v1.Task
-	(*work.Events)(nil),             // 35: dc.work.v1.Events
-	(*work.Endpoint)(nil),           // 36: dc.work.v1.Endpoint
-	(*work.Load)(nil),               // 37: dc.work.v1.Load
-	(*work.Node)(nil),               // 38: dc.work.v1.Node
-	(*work.Heartbeat)(nil),          // 39: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),            // 40: dc.work.v1.Outcome
-	(*work.Look)(nil),               // 41: dc.work.v1.Look
-	(*work.Exec)(nil),               // 42: dc.work.v1.Exec
-	(*work.Placed)(nil),             // 43: dc.work.v1.Placed
-	(*work.Owner)(nil),              // 44: dc.work.v1.Owner
-	(*work.Volume)(nil),             // 45: dc.work.v1.Volume
-	(*work.LocalVolume)(nil),        // 46: dc.work.v1.LocalVolume
-	(*work.Orders)(nil),             // 47: dc.work.v1.Orders
-	(*work.Sight)(nil),              // 48: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),         // 49: dc.work.v1.ExecOutput
+	(*JobsImagesRequest)(nil),       // 26: dc.v1.JobsImagesRequest
+	(*JobsImages)(nil),              // 27: dc.v1.JobsImages
+	nil,                             // 28: dc.v1.JobsTasks.NodesEntry
+	nil,                             // 29: dc.v1.JobsEvents.NodesEntry
+	(*JobsImages_Use)(nil),          // 30: dc.v1.JobsImages.Use
+	(*Header)(nil),                  // 31: dc.v1.Header
+	(*work.Attempt)(nil),            // 32: dc.work.v1.Attempt
+	(*work.Control)(nil),            // 33: dc.work.v1.Control
+	(*work.Settings)(nil),           // 34: dc.work.v1.Settings
+	(*work.Job)(nil),                // 35: dc.work.v1.Job
+	(*work.Version)(nil),            // 36: dc.work.v1.Version
+	(*work.Task)(nil),               // 37: dc.work.v1.Task
+	(*work.Events)(nil),             // 38: dc.work.v1.Events
+	(*work.Endpoint)(nil),           // 39: dc.work.v1.Endpoint
+	(*work.Load)(nil),               // 40: dc.work.v1.Load
+	(*work.Node)(nil),               // 41: dc.work.v1.Node
+	(*work.Heartbeat)(nil),          // 42: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),            // 43: dc.work.v1.Outcome
+	(*work.Look)(nil),               // 44: dc.work.v1.Look
+	(*work.Exec)(nil),               // 45: dc.work.v1.Exec
+	(*work.Placed)(nil),             // 46: dc.work.v1.Placed
+	(*work.Owner)(nil),              // 47: dc.work.v1.Owner
+	(*work.Volume)(nil),             // 48: dc.work.v1.Volume
+	(*work.LocalVolume)(nil),        // 49: dc.work.v1.LocalVolume
+	(*work.Orders)(nil),             // 50: dc.work.v1.Orders
+	(*work.Sight)(nil),              // 51: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),         // 52: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	28, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	28, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	29, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	28, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	28, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	30, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	28, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	31, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	28, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	32, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	33, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	34, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	26, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	35, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	27, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	36, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	37, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	28, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	38, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	28, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	39, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	28, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	40, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	28, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	41, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	28, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	42, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	28, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	43, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	28, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
-	44, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
-	45, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	46, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
-	28, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	5,  // 34: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 35: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 36: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 37: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 38: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 39: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 40: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 41: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 42: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 43: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 44: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 45: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 46: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 47: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 48: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 49: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 50: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 51: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	21, // 52: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	23, // 53: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	8,  // 54: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	25, // 55: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	19, // 56: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 57: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 58: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 59: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 60: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 61: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 62: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 63: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	31, // 64: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	32, // 65: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 66: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 67: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 68: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 69: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 70: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	32, // 71: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 72: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 73: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 74: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 75: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	47, // 76: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 77: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	22, // 78: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	24, // 79: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	24, // 80: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 81: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	48, // 82: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	49, // 83: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 84: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 85: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	60, // [60:86] is the sub-list for method output_type
-	34, // [34:60] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	31, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	31, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	32, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	31, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	31, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	33, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	31, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	34, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	31, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	35, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	36, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	37, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	28, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	38, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	29, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	39, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	40, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	31, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	41, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	31, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	42, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	31, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	43, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	31, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	44, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	31, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	45, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	31, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	46, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	31, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	47, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	48, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	49, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	31, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	31, // 34: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
+	30, // 35: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
+	5,  // 36: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 37: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 38: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 39: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 40: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 41: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 42: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 43: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 44: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 45: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 46: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 47: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 48: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 49: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 50: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 51: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 52: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 53: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	21, // 54: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	23, // 55: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	8,  // 56: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	25, // 57: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	26, // 58: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
+	19, // 59: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 60: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 61: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 62: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 63: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 64: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 65: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 66: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	34, // 67: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	35, // 68: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 69: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 70: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 71: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 72: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 73: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	35, // 74: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 75: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 76: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 77: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 78: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	50, // 79: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 80: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	22, // 81: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	24, // 82: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	24, // 83: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 84: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	27, // 85: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
+	51, // 86: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	52, // 87: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 88: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 89: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	63, // [63:90] is the sub-list for method output_type
+	36, // [36:63] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -1672,7 +1873,7 @@ func file_job_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -44,6 +44,7 @@ const (
 	Jobs_OpenVolumes_FullMethodName  = "/dc.v1.Jobs/OpenVolumes"
 	Jobs_Volumes_FullMethodName      = "/dc.v1.Jobs/Volumes"
 	Jobs_RemoveVolume_FullMethodName = "/dc.v1.Jobs/RemoveVolume"
+	Jobs_Images_FullMethodName       = "/dc.v1.Jobs/Images"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -77,6 +78,8 @@ type JobsClient interface {
 	OpenVolumes(ctx context.Context, in *JobsOpenVolumesRequest, opts ...grpc.CallOption) (*JobsVolumes, error)
 	Volumes(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVolumes, error)
 	RemoveVolume(ctx context.Context, in *JobsRemoveVolumeRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// Images is about the caller's store of pulled images.
+	Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error)
 }
 
 type jobsClient struct {
@@ -307,6 +310,16 @@ func (c *jobsClient) RemoveVolume(ctx context.Context, in *JobsRemoveVolumeReque
 	return out, nil
 }
 
+func (c *jobsClient) Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsImages)
+	err := c.cc.Invoke(ctx, Jobs_Images_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -338,6 +351,8 @@ type JobsServer interface {
 	OpenVolumes(context.Context, *JobsOpenVolumesRequest) (*JobsVolumes, error)
 	Volumes(context.Context, *JobsQuery) (*JobsVolumes, error)
 	RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error)
+	// Images is about the caller's store of pulled images.
+	Images(context.Context, *JobsImagesRequest) (*JobsImages, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -413,6 +428,9 @@ func (UnimplementedJobsServer) Volumes(context.Context, *JobsQuery) (*JobsVolume
 }
 func (UnimplementedJobsServer) RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveVolume not implemented")
+}
+func (UnimplementedJobsServer) Images(context.Context, *JobsImagesRequest) (*JobsImages, error) {
+	return nil, status.Error(codes.Unimplemented, "method Images not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -831,6 +849,24 @@ func _Jobs_RemoveVolume_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Images_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsImagesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Images(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Images_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Images(ctx, req.(*JobsImagesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -925,6 +961,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveVolume",
 			Handler:    _Jobs_RemoveVolume_Handler,
+		},
+		{
+			MethodName: "Images",
+			Handler:    _Jobs_Images_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

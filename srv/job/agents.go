@@ -120,6 +120,7 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
 			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
 			as.Breakpoints, as.LowPorts = j.Breakpoints, a.Version.Record.AnyLocal
+			as.Image = a.Version.Record.Image
 			if withVersions {
 				as.Version, as.Delegation = a.Version.Record.Number, a.Version.Record.Delegation
 			}
@@ -135,7 +136,7 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 		}
 		as.Allocations = append(as.Allocations, &work.Allocation{
 			Task: t.Index, Attempt: t.Attempt, Fence: t.Fence, Started: started, Stop: !t.Staying() || j.Phase == work.Job_STOPPING, Kill: t.Kill || j.Kill,
-			BackupOf: j.Stages.BackupOf(t.Index),
+			BackupOf: j.Stages.BackupOf(t.Index), WithdrawMs: uint32(withdrawDelay(a.Version, t).Milliseconds()),
 		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/imagestore"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/storage"
@@ -133,6 +134,9 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 	}
 	// A name with a tag is judged by the files that it may stand for.
 	images := spec.ImagePaths()
+	if _, pulled := spec.ImageRef(); pulled {
+		images = []string{"data/" + imagestore.Dir(by.UID)}
+	}
 	for _, image := range images[min(1, max(0, len(images)-1)):] {
 		if err := c.Auth.AuthorizeBelow(by.Principal, dc.VerbRead, image); err != nil {
 			return dc.Errorf(dc.KindOf(err), "", "", "image: %w", err)

@@ -53,7 +53,8 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err != nil {
 		return nil, dc.Wrap(err, op, name)
 	}
-	if spec.Image != "" {
+	ref, pulled := spec.ImageRef()
+	if spec.Image != "" && !pulled {
 		if err := s.findImage(dc.WithPrincipal(ctx, here(p)), spec.Image, shut); err != nil {
 			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
 		}
@@ -80,7 +81,13 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err := t.digestSubject(c); err != nil {
 		return nil, err
 	}
-	return &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
+	sub := &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}
+	if pulled {
+		if err := s.pinImage(dc.WithPrincipal(ctx, here(p)), sub, by, ref); err != nil {
+			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
+		}
+	}
+	return sub, t.admitMore(p.UID)
 }
 
 // admitName keeps a confined caller with uid 0 from replacing another user's ended job. The state machine sees only the
@@ -130,6 +137,7 @@ func (t *term) admitMore(uid uint32) error {
 
 // Submit takes a spec and gives the job's name.
 func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.JobsText, error) {
+	defer s.beginSubmit(rpc.Principal(r.Header).UID)()
 	sub, err := s.read(ctx, r)
 	if err != nil {
 		return nil, err
@@ -173,6 +181,9 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	t.lock()
 	defer t.mu.Unlock()
 	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
+	if pull := sub.Version.Pull; pull != nil {
+		lines = append(lines, "this would first pull "+pull.Image)
+	}
 	for _, w := range sub.warnings {
 		lines = append(lines, "warning: "+w)
 	}

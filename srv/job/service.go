@@ -3,6 +3,7 @@ package job
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -65,6 +66,8 @@ type Service struct {
 	dcpb.UnimplementedJobsServer
 	cfg  Config
 	term atomic.Pointer[term]
+
+	submitting sync.Map // the uid of each Submit that is under way, by a channel that is closed at its end
 }
 
 var _ dcpb.JobsServer = (*Service)(nil)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strconv"
@@ -27,6 +28,10 @@ type Files struct {
 	Resolve func(context.Context, work.Source) (*work.Volume, error)
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
+	// OwnDir creates a directory for a user, or checks that it is theirs. FS reads as ctx's principal. Both are for the
+	// stores of images.
+	OwnDir func(ctx context.Context, path string, uid, gid, mode uint32) error
+	FS     func(context.Context) fs.FS
 }
 
 const (

@@ -94,6 +94,8 @@ var builders = map[string][]string{
 	"dc-s3":    {"go", "-C", "../../cmd/dc-s3", "build", "-ldflags=-s -w", "-o", "FILE", "."},
 	"golocker": {"go", "build", "-o", "FILE", "testdata/lib/locker.go"},
 	"clocker":  {"gcc", "-o", "FILE", "testdata/lib/locker.c"},
+
+	"testregistry": {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../internal/registry/testregistry"},
 }
 
 func (r *scriptRun) need(ts *testscript.TestScript, neg bool, args []string) {

@@ -37,6 +37,9 @@ type search struct {
 
 // choose finds the first image with a tag or digest that this machine can run. Without a reference it prefers latest.
 func choose(from fs.FS, dir, reference string) (*choice, error) {
+	if isPinned(dir, reference) {
+		return choosePinned(from, dir, reference)
+	}
 	var index oci.Index
 	if err := readJSON(from, path.Join(dir, oci.ImageIndexFile), &index); err != nil {
 		return nil, err

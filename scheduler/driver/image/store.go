@@ -1,4 +1,5 @@
-// Package image unpacks images onto a node's disk, once for all its tasks: an OCI layout, a root directory, or a tar of either, plain, gzip or zstd.
+// Package image unpacks images onto a node's disk, once for all its tasks: an OCI layout, what docker save writes, a
+// root directory, or a tar of one of them, plain, gzip or zstd.
 //
 // Images are not trusted. Nothing is written outside their directory, and devices, set-id bits and extended attributes are left out. It does not pull from
 // registries.
@@ -128,6 +129,9 @@ func (s *Store) release(key string) {
 
 // fingerprint changes when the image does. Of a layout the index says all.
 func fingerprint(from fs.FS, name, reference string, uid uint32) (string, error) {
+	if isPinned(name, reference) {
+		return pinnedFingerprint(from, name, reference, uid)
+	}
 	if isLayout(from, name) {
 		name = path.Join(name, oci.ImageIndexFile)
 	}
@@ -158,6 +162,8 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string
 		return err
 	case isLayout(from, name):
 		return u.layout(from, name, reference, img)
+	case info.IsDir() && len(savedImages(from, name)) > 0:
+		return u.saved(from, name, reference, img)
 	case info.IsDir() && reference != "":
 		return errNoTags
 	case info.IsDir():
@@ -171,7 +177,7 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string
 		return err
 	}
 	defer inner.Close()
-	if layout := isLayout(inner.FS(), "."); !layout && reference != "" {
+	if layout := isLayout(inner.FS(), ".") || len(savedImages(inner.FS(), ".")) > 0; !layout && reference != "" {
 		return errNoTags
 	} else if !layout {
 		return nil

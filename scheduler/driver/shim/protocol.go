@@ -69,9 +69,12 @@ type Brief struct {
 	Hosts          []byte `json:",omitempty"` // replaces its /etc/hosts, in a private network
 	HasSecrets     bool   `json:",omitempty"`
 	OwnProgram     bool   `json:",omitempty"` // the sandbox has ProgramPath
-	Contained      bool   `json:",omitempty"`
-	RootID         uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
-	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
+
+	Programs map[string]string `json:",omitempty"` // files of the host that are copied, by their paths in the sandbox
+
+	Contained bool   `json:",omitempty"`
+	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
+	DiskBytes int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 
 	// KeepFor is not 0 if the task outlives its lease. It is how long the task goes on without any daemon.
 	KeepFor time.Duration `json:",omitempty"`

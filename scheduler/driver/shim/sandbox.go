@@ -55,6 +55,7 @@ func (s *shim) isolate() error {
 	defer unix.Umask(0o022)
 	b := &builder{}
 	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
+	programs := b.openPrograms(s)
 	b.mount("dc", site, "tmpfs", unix.MS_NOSUID, "mode=755")
 	b.mkdir(0o755, site+"/run", site+"/run/dc", root, site+"/proc")
 	b.bind(root, root)
@@ -66,8 +67,8 @@ func (s *shim) isolate() error {
 	if s.HasSecrets {
 		b.mkdir(0o755, root+SecretsPath)
 	}
-	if s.OwnProgram {
-		b.do("copy", ProgramPath, copyProgram)
+	for inside, from := range programs {
+		b.do("copy", inside, func() error { return copyProgram(from, inside) })
 	}
 	points := b.mountPoints(s)
 	b.do("make read-only", "/", func() error {

@@ -342,7 +342,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9, 0}
+	return file_work_proto_rawDescGZIP(), []int{10, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -410,7 +410,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9, 1}
+	return file_work_proto_rawDescGZIP(), []int{10, 1}
 }
 
 type Control_Verb int32
@@ -492,7 +492,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18, 0}
+	return file_work_proto_rawDescGZIP(), []int{19, 0}
 }
 
 type Decision_What int32
@@ -565,7 +565,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22, 0}
+	return file_work_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type Outcome_What int32
@@ -620,7 +620,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23, 0}
+	return file_work_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type Look_At int32
@@ -681,7 +681,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31, 0}
+	return file_work_proto_rawDescGZIP(), []int{32, 0}
 }
 
 type LocalVolume_State int32
@@ -733,47 +733,51 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40, 0}
+	return file_work_proto_rawDescGZIP(), []int{41, 0}
 }
 
 // A Job is one run of a name.
 type Job struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Run           uint32                 `protobuf:"varint,3,opt,name=run,proto3" json:"run,omitempty"`                        // from 1
-	LastRun       uint32                 `protobuf:"varint,4,opt,name=last_run,json=lastRun,proto3" json:"last_run,omitempty"` // of the name
-	Kind          Job_Kind               `protobuf:"varint,5,opt,name=kind,proto3,enum=dc.work.v1.Job_Kind" json:"kind,omitempty"`
-	Phase         Job_Phase              `protobuf:"varint,6,opt,name=phase,proto3,enum=dc.work.v1.Job_Phase" json:"phase,omitempty"`
-	Owner         *Owner                 `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
-	Version       uint32                 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`     // the latest
-	Effective     uint32                 `protobuf:"varint,9,opt,name=effective,proto3" json:"effective,omitempty"` // the version that tasks are to run: the first of those that are alike to them
-	Stable        uint32                 `protobuf:"varint,10,opt,name=stable,proto3" json:"stable,omitempty"`      // the effective one of the last update that went through
-	Update        Job_Update             `protobuf:"varint,11,opt,name=update,proto3,enum=dc.work.v1.Job_Update" json:"update,omitempty"`
-	Count         uint32                 `protobuf:"varint,12,opt,name=count,proto3" json:"count,omitempty"`                                                                              // tasks desired
-	Top           uint32                 `protobuf:"varint,13,opt,name=top,proto3" json:"top,omitempty"`                                                                                  // no task from this index on was ever placed
-	Placed        map[uint32]uint32      `protobuf:"bytes,14,rep,name=placed,proto3" json:"placed,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // tasks on nodes, by version
-	Running       uint32                 `protobuf:"varint,15,opt,name=running,proto3" json:"running,omitempty"`
-	Ready         uint32                 `protobuf:"varint,16,opt,name=ready,proto3" json:"ready,omitempty"`
-	Succeeded     uint32                 `protobuf:"varint,17,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
-	Failed        uint32                 `protobuf:"varint,18,opt,name=failed,proto3" json:"failed,omitempty"`
-	Stopped       uint32                 `protobuf:"varint,19,opt,name=stopped,proto3" json:"stopped,omitempty"`
-	Kill          bool                   `protobuf:"varint,20,opt,name=kill,proto3" json:"kill,omitempty"` // stopping without grace
-	Paused        bool                   `protobuf:"varint,21,opt,name=paused,proto3" json:"paused,omitempty"`
-	Freeze        *Freeze                `protobuf:"bytes,41,opt,name=freeze,proto3" json:"freeze,omitempty"` // with paused, if that ends by itself
-	Breakpoints   *Breakpoints           `protobuf:"bytes,40,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
-	Signals       []*Signal              `protobuf:"bytes,22,rep,name=signals,proto3" json:"signals,omitempty"` // the latest
-	Awaits        []*Dependency          `protobuf:"bytes,23,rep,name=awaits,proto3" json:"awaits,omitempty"`
-	Child         uint64                 `protobuf:"varint,24,opt,name=child,proto3" json:"child,omitempty"` // of a cron job: its latest run
-	FiredMs       int64                  `protobuf:"varint,25,opt,name=fired_ms,json=firedMs,proto3" json:"fired_ms,omitempty"`
-	SubmittedMs   int64                  `protobuf:"varint,26,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
-	UpdatedMs     int64                  `protobuf:"varint,27,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
-	EndedMs       int64                  `protobuf:"varint,28,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	Stages        *Stages                `protobuf:"bytes,31,opt,name=stages,proto3" json:"stages,omitempty"`                                 // of a map/reduce job, whose kind is BATCH
-	Events        uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"`                                // number of its last Events
-	Reason        string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`                                 // why it ended early, or its update did
-	OutOfMemory   uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
-	Health        *Health                `protobuf:"bytes,43,opt,name=health,proto3" json:"health,omitempty"`                                 // only in replies to queries; it is never stored
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Id          uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Run         uint32                 `protobuf:"varint,3,opt,name=run,proto3" json:"run,omitempty"`                        // from 1
+	LastRun     uint32                 `protobuf:"varint,4,opt,name=last_run,json=lastRun,proto3" json:"last_run,omitempty"` // of the name
+	Kind        Job_Kind               `protobuf:"varint,5,opt,name=kind,proto3,enum=dc.work.v1.Job_Kind" json:"kind,omitempty"`
+	Phase       Job_Phase              `protobuf:"varint,6,opt,name=phase,proto3,enum=dc.work.v1.Job_Phase" json:"phase,omitempty"`
+	Owner       *Owner                 `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	Version     uint32                 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`     // the latest
+	Effective   uint32                 `protobuf:"varint,9,opt,name=effective,proto3" json:"effective,omitempty"` // the version that tasks are to run: the first of those that are alike to them
+	Stable      uint32                 `protobuf:"varint,10,opt,name=stable,proto3" json:"stable,omitempty"`      // the effective one of the last update that went through
+	Update      Job_Update             `protobuf:"varint,11,opt,name=update,proto3,enum=dc.work.v1.Job_Update" json:"update,omitempty"`
+	Count       uint32                 `protobuf:"varint,12,opt,name=count,proto3" json:"count,omitempty"`                                                                              // tasks desired
+	Top         uint32                 `protobuf:"varint,13,opt,name=top,proto3" json:"top,omitempty"`                                                                                  // no task from this index on was ever placed
+	Placed      map[uint32]uint32      `protobuf:"bytes,14,rep,name=placed,proto3" json:"placed,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // tasks on nodes, by version
+	Running     uint32                 `protobuf:"varint,15,opt,name=running,proto3" json:"running,omitempty"`
+	Ready       uint32                 `protobuf:"varint,16,opt,name=ready,proto3" json:"ready,omitempty"`
+	Succeeded   uint32                 `protobuf:"varint,17,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
+	Failed      uint32                 `protobuf:"varint,18,opt,name=failed,proto3" json:"failed,omitempty"`
+	Stopped     uint32                 `protobuf:"varint,19,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	Kill        bool                   `protobuf:"varint,20,opt,name=kill,proto3" json:"kill,omitempty"` // stopping without grace
+	Paused      bool                   `protobuf:"varint,21,opt,name=paused,proto3" json:"paused,omitempty"`
+	Freeze      *Freeze                `protobuf:"bytes,41,opt,name=freeze,proto3" json:"freeze,omitempty"` // with paused, if that ends by itself
+	Breakpoints *Breakpoints           `protobuf:"bytes,40,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
+	Signals     []*Signal              `protobuf:"bytes,22,rep,name=signals,proto3" json:"signals,omitempty"` // the latest
+	Awaits      []*Dependency          `protobuf:"bytes,23,rep,name=awaits,proto3" json:"awaits,omitempty"`
+	Child       uint64                 `protobuf:"varint,24,opt,name=child,proto3" json:"child,omitempty"` // of a cron job: its latest run
+	FiredMs     int64                  `protobuf:"varint,25,opt,name=fired_ms,json=firedMs,proto3" json:"fired_ms,omitempty"`
+	SubmittedMs int64                  `protobuf:"varint,26,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
+	UpdatedMs   int64                  `protobuf:"varint,27,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
+	EndedMs     int64                  `protobuf:"varint,28,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
+	Stages      *Stages                `protobuf:"bytes,31,opt,name=stages,proto3" json:"stages,omitempty"`                                 // of a map/reduce job, whose kind is BATCH
+	Events      uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"`                                // number of its last Events
+	Reason      string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`                                 // why it ended early, or its update did
+	OutOfMemory uint32                 `protobuf:"varint,42,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // attempts in which a process was killed for lack of memory
+	Health      *Health                `protobuf:"bytes,43,opt,name=health,proto3" json:"health,omitempty"`                                 // only in replies to queries; it is never stored
+	// These are set behind the gate of 0.13.
+	Pull          uint64 `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                      // the job that pulls the image of this one, or of an update that waits for it
+	Pulling       string `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                 // that image
+	PullFor       uint64 `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"` // set in such a job
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1051,6 +1055,27 @@ func (x *Job) GetHealth() *Health {
 		return x.Health
 	}
 	return nil
+}
+
+func (x *Job) GetPull() uint64 {
+	if x != nil {
+		return x.Pull
+	}
+	return 0
+}
+
+func (x *Job) GetPulling() string {
+	if x != nil {
+		return x.Pulling
+	}
+	return ""
+}
+
+func (x *Job) GetPullFor() uint64 {
+	if x != nil {
+		return x.PullFor
+	}
+	return 0
 }
 
 // Health says how a service or a cron job is doing, which its phase does not.
@@ -1383,6 +1408,7 @@ type Shape struct {
 	HealthyMs     int64                  `protobuf:"varint,14,opt,name=healthy_ms,json=healthyMs,proto3" json:"healthy_ms,omitempty"`
 	Stages        *Stages                `protobuf:"bytes,15,opt,name=stages,proto3" json:"stages,omitempty"` // only its reducers are set
 	Restart       Shape_Restart          `protobuf:"varint,20,opt,name=restart,proto3,enum=dc.work.v1.Shape_Restart" json:"restart,omitempty"`
+	Surge         uint32                 `protobuf:"varint,30,opt,name=surge,proto3" json:"surge,omitempty"` // the extra tasks of an update; behind the gate of 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1529,6 +1555,74 @@ func (x *Shape) GetRestart() Shape_Restart {
 	return Shape_EXIT
 }
 
+func (x *Shape) GetSurge() uint32 {
+	if x != nil {
+		return x.Surge
+	}
+	return 0
+}
+
+// A Pull is the job that fetches an image from its registry.
+type Pull struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Image         string                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Shape         *Shape                 `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pull) Reset() {
+	*x = Pull{}
+	mi := &file_work_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pull) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pull) ProtoMessage() {}
+
+func (x *Pull) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pull.ProtoReflect.Descriptor instead.
+func (*Pull) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Pull) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *Pull) GetSpec() []byte {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Pull) GetShape() *Shape {
+	if x != nil {
+		return x.Shape
+	}
+	return nil
+}
+
 // Stages number the tasks of a map/reduce job. Task 0 plans. Then come a task for each split, one for each reducer, one
 // that publishes the output, and the backups. They are set behind the gate of 0.12.
 type Stages struct {
@@ -1542,7 +1636,7 @@ type Stages struct {
 
 func (x *Stages) Reset() {
 	*x = Stages{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1648,7 @@ func (x *Stages) String() string {
 func (*Stages) ProtoMessage() {}
 
 func (x *Stages) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1661,7 @@ func (x *Stages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stages.ProtoReflect.Descriptor instead.
 func (*Stages) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Stages) GetSplits() uint32 {
@@ -1599,18 +1693,21 @@ type Version struct {
 	Spec   []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	Near   []*Version_Near        `protobuf:"bytes,4,rep,name=near,proto3" json:"near,omitempty"` // one for all tasks, or by task
 	// These are set behind the gate of 0.12.
-	Sbatch        bool        `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
-	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as another user
-	Warnings      []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Delegation    *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
-	AnyLocal      bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root, and publish privileged ports
+	Sbatch     bool        `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
+	ByRoot     bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as another user
+	Warnings   []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Delegation *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
+	AnyLocal   bool        `protobuf:"varint,9,opt,name=any_local,json=anyLocal,proto3" json:"any_local,omitempty"` // its submitter may be any user, so its tasks may have local volumes that are by_root, and publish privileged ports
+	// If the spec's image is a reference, one of these is set, behind the gate of 0.13.
+	Image         string `protobuf:"bytes,20,opt,name=image,proto3" json:"image,omitempty"` // the reference in full, with the digest that all tasks run
+	Pull          *Pull  `protobuf:"bytes,21,opt,name=pull,proto3" json:"pull,omitempty"`   // until that is known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1719,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1732,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -1701,6 +1798,20 @@ func (x *Version) GetAnyLocal() bool {
 	return false
 }
 
+func (x *Version) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *Version) GetPull() *Pull {
+	if x != nil {
+		return x.Pull
+	}
+	return nil
+}
+
 // A Task is an index of a job, and its latest attempt.
 type Task struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1732,7 +1843,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1855,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1868,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -1925,7 +2036,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2048,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2061,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -1979,7 +2090,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1991,7 +2102,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2004,7 +2115,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Span) GetStart() int64 {
@@ -2038,7 +2149,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2161,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2174,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -2101,7 +2212,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2113,7 +2224,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2126,7 +2237,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Node) GetId() uint64 {
@@ -2225,7 +2336,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2348,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2361,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Event) GetWhat() string {
@@ -2293,7 +2404,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2416,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2429,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2352,7 +2463,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2475,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2488,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2404,7 +2515,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2527,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2540,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2461,7 +2572,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2584,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2597,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2543,7 +2654,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2666,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2679,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2606,7 +2717,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2618,7 +2729,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2631,7 +2742,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -2683,7 +2794,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2806,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2819,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -2767,7 +2878,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +2890,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +2903,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -2860,7 +2971,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +2983,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +2996,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -3003,7 +3114,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3126,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3139,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -3101,7 +3212,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3113,7 +3224,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3126,7 +3237,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -3179,6 +3290,7 @@ type Assignment struct {
 	ByRoot        bool                   `protobuf:"varint,10,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"`
 	Delegation    *Delegation            `protobuf:"bytes,11,opt,name=delegation,proto3" json:"delegation,omitempty"` // see Version
 	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
+	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"` // see Version
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	LowPorts      bool                   `protobuf:"varint,30,opt,name=low_ports,json=lowPorts,proto3" json:"low_ports,omitempty"` // its tasks may publish privileged ports
 	unknownFields protoimpl.UnknownFields
@@ -3187,7 +3299,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3199,7 +3311,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3212,7 +3324,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -3299,6 +3411,13 @@ func (x *Assignment) GetVersion() uint32 {
 	return 0
 }
 
+func (x *Assignment) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
 func (x *Assignment) GetBreakpoints() *Breakpoints {
 	if x != nil {
 		return x.Breakpoints
@@ -3321,14 +3440,15 @@ type Allocation struct {
 	Started       bool                   `protobuf:"varint,4,opt,name=started,proto3" json:"started,omitempty"`
 	Stop          bool                   `protobuf:"varint,5,opt,name=stop,proto3" json:"stop,omitempty"`
 	Kill          bool                   `protobuf:"varint,6,opt,name=kill,proto3" json:"kill,omitempty"`
-	BackupOf      uint32                 `protobuf:"varint,7,opt,name=backup_of,json=backupOf,proto3" json:"backup_of,omitempty"` // the task whose work this one repeats, or 0; see Stages
+	BackupOf      uint32                 `protobuf:"varint,7,opt,name=backup_of,json=backupOf,proto3" json:"backup_of,omitempty"`        // the task whose work this one repeats, or 0; see Stages
+	WithdrawMs    uint32                 `protobuf:"varint,10,opt,name=withdraw_ms,json=withdrawMs,proto3" json:"withdraw_ms,omitempty"` // with stop: how long its clients need to notice that its endpoint is gone
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3340,7 +3460,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3353,7 +3473,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3405,6 +3525,13 @@ func (x *Allocation) GetBackupOf() uint32 {
 	return 0
 }
 
+func (x *Allocation) GetWithdrawMs() uint32 {
+	if x != nil {
+		return x.WithdrawMs
+	}
+	return 0
+}
+
 type Endpoint struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -3421,7 +3548,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3560,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3573,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3518,7 +3645,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3530,7 +3657,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3543,7 +3670,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3586,7 +3713,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3725,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3738,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3650,7 +3777,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3662,7 +3789,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3675,7 +3802,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3733,7 +3860,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +3872,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +3885,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3800,7 +3927,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3939,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3952,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -3861,7 +3988,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +4000,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +4013,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -3922,7 +4049,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4061,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4074,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -3985,7 +4112,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3997,7 +4124,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4010,7 +4137,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4068,7 +4195,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4080,7 +4207,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4093,7 +4220,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4185,7 +4312,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4324,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4337,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4246,7 +4373,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4385,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4398,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4325,7 +4452,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4337,7 +4464,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4350,7 +4477,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -4454,7 +4581,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4593,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4606,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8, 0}
+	return file_work_proto_rawDescGZIP(), []int{9, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -4501,7 +4628,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4513,7 +4640,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4526,7 +4653,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32, 0}
+	return file_work_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -4563,8 +4690,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xeb\n" +
-	"\n" +
+	"dc.work.v1\"\xb4\v\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -4602,7 +4728,10 @@ const file_work_proto_rawDesc = "" +
 	"\x06events\x18\x1d \x01(\x04R\x06events\x12\x16\n" +
 	"\x06reason\x18\x1e \x01(\tR\x06reason\x12\"\n" +
 	"\rout_of_memory\x18* \x01(\rR\voutOfMemory\x12*\n" +
-	"\x06health\x18+ \x01(\v2\x12.dc.work.v1.HealthR\x06health\x1a9\n" +
+	"\x06health\x18+ \x01(\v2\x12.dc.work.v1.HealthR\x06health\x12\x12\n" +
+	"\x04pull\x182 \x01(\x04R\x04pull\x12\x18\n" +
+	"\apulling\x183 \x01(\tR\apulling\x12\x19\n" +
+	"\bpull_for\x184 \x01(\x04R\apullFor\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -4655,7 +4784,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\xaa\x04\n" +
+	"\x05ENDED\x10\x02\"\xc0\x04\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -4674,15 +4803,20 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\x12*\n" +
 	"\x06stages\x18\x0f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x123\n" +
-	"\arestart\x18\x14 \x01(\x0e2\x19.dc.work.v1.Shape.RestartR\arestart\"+\n" +
+	"\arestart\x18\x14 \x01(\x0e2\x19.dc.work.v1.Shape.RestartR\arestart\x12\x14\n" +
+	"\x05surge\x18\x1e \x01(\rR\x05surge\"+\n" +
 	"\aRestart\x12\b\n" +
 	"\x04EXIT\x10\x00\x12\v\n" +
 	"\aFAILURE\x10\x01\x12\t\n" +
-	"\x05NEVER\x10\x02\"V\n" +
+	"\x05NEVER\x10\x02\"Y\n" +
+	"\x04Pull\x12\x14\n" +
+	"\x05image\x18\x01 \x01(\tR\x05image\x12\x12\n" +
+	"\x04spec\x18\x02 \x01(\fR\x04spec\x12'\n" +
+	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\"V\n" +
 	"\x06Stages\x12\x16\n" +
 	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
 	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
-	"\abackups\x18\x03 \x03(\rR\abackups\"\xb5\x02\n" +
+	"\abackups\x18\x03 \x03(\rR\abackups\"\xf1\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
@@ -4694,7 +4828,9 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"delegation\x18\b \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x1b\n" +
-	"\tany_local\x18\t \x01(\bR\banyLocal\x1a\x1c\n" +
+	"\tany_local\x18\t \x01(\bR\banyLocal\x12\x14\n" +
+	"\x05image\x18\x14 \x01(\tR\x05image\x12$\n" +
+	"\x04pull\x18\x15 \x01(\v2\x10.dc.work.v1.PullR\x04pull\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\x06\n" +
 	"\x04Task\x12\x14\n" +
@@ -4893,7 +5029,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
 	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
-	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xe0\x03\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xf6\x03\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -4910,9 +5046,10 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x18\n" +
-	"\aversion\x18\f \x01(\rR\aversion\x129\n" +
+	"\aversion\x18\f \x01(\rR\aversion\x12\x14\n" +
+	"\x05image\x18( \x01(\tR\x05image\x129\n" +
 	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x1b\n" +
-	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\"\xaf\x01\n" +
+	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\"\xd0\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -4921,7 +5058,10 @@ const file_work_proto_rawDesc = "" +
 	"\astarted\x18\x04 \x01(\bR\astarted\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\x12\x12\n" +
 	"\x04kill\x18\x06 \x01(\bR\x04kill\x12\x1b\n" +
-	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xd8\x01\n" +
+	"\tbackup_of\x18\a \x01(\rR\bbackupOf\x12\x1f\n" +
+	"\vwithdraw_ms\x18\n" +
+	" \x01(\rR\n" +
+	"withdrawMs\"\xd8\x01\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x12\n" +
@@ -5054,7 +5194,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -5075,109 +5215,112 @@ var file_work_proto_goTypes = []any{
 	(*Signal)(nil),         // 16: dc.work.v1.Signal
 	(*Dependency)(nil),     // 17: dc.work.v1.Dependency
 	(*Shape)(nil),          // 18: dc.work.v1.Shape
-	(*Stages)(nil),         // 19: dc.work.v1.Stages
-	(*Version)(nil),        // 20: dc.work.v1.Version
-	(*Task)(nil),           // 21: dc.work.v1.Task
-	(*Sealed)(nil),         // 22: dc.work.v1.Sealed
-	(*Span)(nil),           // 23: dc.work.v1.Span
-	(*Tasks)(nil),          // 24: dc.work.v1.Tasks
-	(*Node)(nil),           // 25: dc.work.v1.Node
-	(*Event)(nil),          // 26: dc.work.v1.Event
-	(*Events)(nil),         // 27: dc.work.v1.Events
-	(*Quota)(nil),          // 28: dc.work.v1.Quota
-	(*Settings)(nil),       // 29: dc.work.v1.Settings
-	(*Control)(nil),        // 30: dc.work.v1.Control
-	(*Plan)(nil),           // 31: dc.work.v1.Plan
-	(*Placement)(nil),      // 32: dc.work.v1.Placement
-	(*Eviction)(nil),       // 33: dc.work.v1.Eviction
-	(*Decision)(nil),       // 34: dc.work.v1.Decision
-	(*Outcome)(nil),        // 35: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 36: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 37: dc.work.v1.Orders
-	(*Assignment)(nil),     // 38: dc.work.v1.Assignment
-	(*Allocation)(nil),     // 39: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 40: dc.work.v1.Endpoint
-	(*Load)(nil),           // 41: dc.work.v1.Load
-	(*Attempt)(nil),        // 42: dc.work.v1.Attempt
-	(*Look)(nil),           // 43: dc.work.v1.Look
-	(*Sight)(nil),          // 44: dc.work.v1.Sight
-	(*Usage)(nil),          // 45: dc.work.v1.Usage
-	(*Exec)(nil),           // 46: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 47: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 48: dc.work.v1.Delegation
-	(*Placed)(nil),         // 49: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 50: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 51: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 52: dc.work.v1.LocalVolume
-	nil,                    // 53: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 54: dc.work.v1.Version.Near
-	nil,                    // 55: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),     // 56: dc.work.v1.Sight.File
-	nil,                    // 57: dc.work.v1.Placed.MountsEntry
+	(*Pull)(nil),           // 19: dc.work.v1.Pull
+	(*Stages)(nil),         // 20: dc.work.v1.Stages
+	(*Version)(nil),        // 21: dc.work.v1.Version
+	(*Task)(nil),           // 22: dc.work.v1.Task
+	(*Sealed)(nil),         // 23: dc.work.v1.Sealed
+	(*Span)(nil),           // 24: dc.work.v1.Span
+	(*Tasks)(nil),          // 25: dc.work.v1.Tasks
+	(*Node)(nil),           // 26: dc.work.v1.Node
+	(*Event)(nil),          // 27: dc.work.v1.Event
+	(*Events)(nil),         // 28: dc.work.v1.Events
+	(*Quota)(nil),          // 29: dc.work.v1.Quota
+	(*Settings)(nil),       // 30: dc.work.v1.Settings
+	(*Control)(nil),        // 31: dc.work.v1.Control
+	(*Plan)(nil),           // 32: dc.work.v1.Plan
+	(*Placement)(nil),      // 33: dc.work.v1.Placement
+	(*Eviction)(nil),       // 34: dc.work.v1.Eviction
+	(*Decision)(nil),       // 35: dc.work.v1.Decision
+	(*Outcome)(nil),        // 36: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 37: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 38: dc.work.v1.Orders
+	(*Assignment)(nil),     // 39: dc.work.v1.Assignment
+	(*Allocation)(nil),     // 40: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 41: dc.work.v1.Endpoint
+	(*Load)(nil),           // 42: dc.work.v1.Load
+	(*Attempt)(nil),        // 43: dc.work.v1.Attempt
+	(*Look)(nil),           // 44: dc.work.v1.Look
+	(*Sight)(nil),          // 45: dc.work.v1.Sight
+	(*Usage)(nil),          // 46: dc.work.v1.Usage
+	(*Exec)(nil),           // 47: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 48: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 49: dc.work.v1.Delegation
+	(*Placed)(nil),         // 50: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 51: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 52: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 53: dc.work.v1.LocalVolume
+	nil,                    // 54: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 55: dc.work.v1.Version.Near
+	nil,                    // 56: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),     // 57: dc.work.v1.Sight.File
+	nil,                    // 58: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	53, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	54, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	50, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	51, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
 	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	19, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	20, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
 	13, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
 	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
 	17, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	19, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	20, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
 	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
-	54, // 16: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	48, // 17: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	5,  // 18: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	6,  // 19: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	22, // 20: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	23, // 21: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	23, // 22: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	21, // 23: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	55, // 24: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	26, // 25: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	28, // 26: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	7,  // 27: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	14, // 28: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	50, // 29: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	32, // 30: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	33, // 31: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	34, // 32: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	6,  // 33: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	8,  // 34: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	9,  // 35: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	22, // 36: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	54, // 37: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	38, // 38: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	52, // 39: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	15, // 40: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	16, // 41: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	39, // 42: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	48, // 43: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	50, // 44: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	25, // 45: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	42, // 46: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 47: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	23, // 48: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	56, // 49: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	45, // 50: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	42, // 51: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 52: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	48, // 53: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	57, // 54: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	51, // 55: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 56: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	57, // [57:57] is the sub-list for method output_type
-	57, // [57:57] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	18, // 16: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
+	55, // 17: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	49, // 18: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	19, // 19: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
+	5,  // 20: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	6,  // 21: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	23, // 22: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	24, // 23: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	24, // 24: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	22, // 25: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	56, // 26: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	27, // 27: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	29, // 28: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	7,  // 29: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	14, // 30: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	51, // 31: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	33, // 32: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	34, // 33: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	35, // 34: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	6,  // 35: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	8,  // 36: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	9,  // 37: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	23, // 38: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	55, // 39: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	39, // 40: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	53, // 41: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	15, // 42: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	16, // 43: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	40, // 44: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	49, // 45: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	51, // 46: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	26, // 47: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	43, // 48: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 49: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	24, // 50: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	57, // 51: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	46, // 52: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	43, // 53: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 54: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	49, // 55: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	58, // 56: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	52, // 57: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 58: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	59, // [59:59] is the sub-list for method output_type
+	59, // [59:59] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5186,15 +5329,15 @@ func file_work_proto_init() {
 		return
 	}
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
-	file_work_proto_msgTypes[18].OneofWrappers = []any{}
-	file_work_proto_msgTypes[35].OneofWrappers = []any{}
+	file_work_proto_msgTypes[19].OneofWrappers = []any{}
+	file_work_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

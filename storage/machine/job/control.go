@@ -41,6 +41,11 @@ func (j *openJob) refuse(format string, args ...any) error {
 }
 
 func (j *openJob) controlLive(c *work.Control) error {
+	runs := c.Verb == work.Control_RESTART || c.Verb == work.Control_ROLLBACK ||
+		c.Verb == work.Control_START && j.Kind == work.Job_CRON
+	if runs && j.lacksImage() {
+		return j.refuse("the job waits for its image; see its file why")
+	}
 	switch c.Verb {
 	case work.Control_START:
 		if j.Kind == work.Job_CRON {
@@ -98,6 +103,7 @@ func (j *openJob) runAnew() error {
 	if ByName(j.s, j.Name).GetId() != j.Id {
 		return j.refuse("run %d is not the job that has the name now", j.Run)
 	}
+	j.dropPull()
 	next := j.s.create(j.again(j.Version), j.LastRun+1)
 	if j.Stages == nil {
 		next.resize(j.Count)
@@ -147,6 +153,11 @@ func (j *openJob) goBack(version uint32) error {
 	if j.Stages != nil {
 		return j.refuse("a job of type mapreduce has only one version")
 	}
+	if j.Pull != 0 && version == 0 {
+		j.dropPull()
+		j.failPull(true, "it was rolled back during its pull")
+		return nil
+	}
 	if j.Stable != j.Effective {
 		version = cmp.Or(version, j.lastStable())
 	}
@@ -156,12 +167,18 @@ func (j *openJob) goBack(version uint32) error {
 	if version = cmp.Or(version, j.Version-1); j.shape(version) == nil {
 		return j.refuse("there is no version %d to go back to; see versions/", version)
 	}
+	if Spec(j.s, j.Id, version).Pull != nil {
+		return j.refuse("the image of version %d was never pulled; submit versions/%[1]d again", version)
+	}
+	j.dropPull()
 	j.rollback(version, "")
 	return nil
 }
 
 func (j *openJob) promote() {
-	j.Update = work.Job_ROLLING
+	if j.Update = work.Job_ROLLING; j.shape(j.Version).Surge > 0 {
+		j.UpdatedMs = j.s.Clock() // the deadline of the next extra task begins now
+	}
 	j.tell("promoted", fmt.Sprintf("version %d", j.Version))
 }
 
@@ -174,6 +191,7 @@ func (j *openJob) forget() error {
 	if slices.ContainsFunc(runs, func(run *work.Job) bool { return !run.Ended() }) {
 		return dc.Errorf(dc.Busy, "job.forget", j.Name, "the job is alive; echo stop > ctl first (removing never stops a job)")
 	}
+	j.dropPull()
 	for _, run := range runs {
 		j.s.discard(run)
 	}

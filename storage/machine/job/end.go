@@ -12,7 +12,7 @@ func (j *openJob) await(after []*work.Dependency) {
 	j.Phase, j.Awaits = work.Job_RUNNING, nil
 	var ended []*work.Job
 	for _, d := range after {
-		other := ByName(j.s, d.Name)
+		other := j.s.byName(d.Name)
 		j.Phase, j.Awaits = work.Job_WAITING, append(j.Awaits, &work.Dependency{Name: d.Name, On: d.On, Job: other.Id})
 		if other.Ended() {
 			ended = append(ended, other)
@@ -46,7 +46,7 @@ func (j *openJob) stop(kill bool, reason string) {
 	if child := j.s.job(j.Child); child != nil {
 		child.stop(kill, reason)
 	}
-	if j.Ended() {
+	if j.dropPull(); j.Ended() {
 		return
 	}
 	if j.Phase != work.Job_STOPPING {
@@ -91,6 +91,9 @@ func (j *openJob) end() {
 			other.hear(j.Job)
 		}
 	}
+	if j.PullFor != 0 {
+		j.endPull()
+	}
 }
 
 // discard takes a job's name and run from it if it has ended, and makes it due to be purged.
@@ -116,6 +119,9 @@ func (s *step) purge(id uint64) {
 	}
 	s.discard(j)
 	s.Delete(key(rowEnded, 0, id))
+	if j.Pull != 0 { // the pull finds no job when it ends
+		s.Delete(key(rowDeferred, id))
+	}
 	for _, row := range []byte{rowJob, rowShape, rowVersion, rowPage, rowEvents} {
 		for _, k := range keysUnder(s, key(row, id)) {
 			s.Delete(k)

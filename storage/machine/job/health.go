@@ -52,7 +52,7 @@ func Health(r storage.Reader, j *work.Job, nowMs int64) *work.Health {
 // failures. They follow from its tasks, events and runs, so a new leader and an older release's records give the same.
 func Problems(r storage.Reader, j *work.Job, nowMs int64) (problems []Problem, failures uint32) {
 	switch {
-	case j.Phase != work.Job_RUNNING || j.Paused:
+	case j.Phase != work.Job_RUNNING || j.Paused || j.Pull != 0 && j.Top == 0:
 		return nil, 0
 	case j.Kind == work.Job_CRON:
 		return failedRuns(r, j)

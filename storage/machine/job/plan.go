@@ -102,7 +102,7 @@ func (j *openJob) place(p *work.Placement) bool {
 }
 
 func (j *openJob) wants(index uint32) bool {
-	return (index < j.Count || j.Kind.PerNode()) && j.Due(j.task(index))
+	return (index < j.Count+j.shape(j.Version).Surge || j.Kind.PerNode()) && j.Due(j.task(index))
 }
 
 func (j *openJob) placeable(p *work.Placement, shape *work.Shape) bool {

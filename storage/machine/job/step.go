@@ -55,6 +55,15 @@ func (s *step) job(id uint64) *openJob {
 	return nil
 }
 
+// byName is ByName with the changes of this step.
+func (s *step) byName(name string) *work.Job {
+	j := ByName(s, name)
+	if open := s.jobs[j.GetId()]; open != nil {
+		return open.Job
+	}
+	return j
+}
+
 func (s *step) open(record *work.Job) *openJob {
 	if record.Placed == nil {
 		record.Placed = map[uint32]uint32{}

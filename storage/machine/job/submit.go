@@ -101,7 +101,11 @@ func (s *step) submit(c *command.JobsSubmit) error {
 		}
 	}
 	s.result.Name = c.Name
-	before := ByName(s, c.Name)
+	before := s.byName(c.Name)
+	lacked := before.GetPull() != 0 && s.job(before.Id).lacksImage()
+	if before.GetPull() != 0 {
+		s.job(before.Id).dropPull()
+	}
 	if before == nil || before.Ended() {
 		j := s.create(c, before.GetLastRun()+1)
 		j.takeName(before)
@@ -109,8 +113,14 @@ func (s *step) submit(c *command.JobsSubmit) error {
 		return nil
 	}
 	j := s.job(before.Id)
+	if c.Version.Pull != nil && !lacked {
+		j.deferUpdate(c)
+		return nil
+	}
+	alike := bytes.Equal(c.Shape.Digest, j.shape(j.Version).Digest) && !lacked &&
+		(c.Version.Image == "" || c.Version.Image == Spec(s, j.Id, j.Version).Image)
 	// Counts of finished tasks cannot be taken apart: with fewer tasks than have begun, all run anew.
-	if bytes.Equal(c.Shape.Digest, j.shape(j.Version).Digest) && (j.Kind != work.Job_BATCH || c.Shape.Count >= min(j.Top, j.Count)) {
+	if alike && (j.Kind != work.Job_BATCH || c.Shape.Count >= min(j.Top, j.Count)) {
 		c.Shape.Effective = j.Effective
 	}
 	if j.resize(c.Shape.Count); j.Update != work.Job_HALTED {
@@ -184,6 +194,9 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 	s.Set(key(rowShape, j.Id, uint64(j.Version)), codec.Encode(shape))
 	s.change.Versions = append(s.change.Versions, v)
 	j.tell(what, fmt.Sprintf("version %d", j.Version))
+	if v.Pull != nil {
+		j.beginPull(v)
+	}
 	if shape.Effective != j.Effective {
 		j.beginUpdate(shape)
 	}

@@ -68,6 +68,12 @@ func (w *World) Named(name string) (j *work.Job) {
 	return j
 }
 
+// Images lists those that the job with a name uses.
+func (w *World) Images(name string) (images []string) {
+	w.Read(func(r storage.Reader) { images = job.Images(r, job.ByName(r, name)) })
+	return images
+}
+
 // Successor is the broker with which a new leader would begin.
 func (w *World) Successor() *broker.Broker {
 	b := broker.New()

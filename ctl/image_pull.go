@@ -1,0 +1,127 @@
+package ctl
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"missingos/ctl/internal/pull"
+	"missingos/srv/dc"
+	"missingos/srv/dc/imagestore"
+)
+
+// pullOptions are Policy (pull.Always, pull.IfMissing or pull.Never) and PlainHTTP. pullImage has defaults for the rest.
+type pullOptions = pull.Options
+
+// A pulledImage is in the caller's store.
+type pulledImage struct {
+	Ref    string // in full, with its digest; a spec that names it needs no registry
+	Config ocispec.ImageConfig
+
+	downloadedBytes int64
+}
+
+// pullImage pulls an image as the caller, and shows its progress on a terminal.
+func pullImage(ctx context.Context, env *Env, ref string, o pullOptions) (none pulledImage, _ error) {
+	parsed, err := imagestore.Parse(ref)
+	if err != nil {
+		return none, err
+	}
+	store, err := env.openImageStore()
+	if err == nil && o.Mirror == "" {
+		o.Mirror, err = env.imageMirror()
+	}
+	if err != nil {
+		return none, err
+	}
+	if len(o.Architectures) == 0 {
+		o.Architectures = store.architectures
+	}
+	o.Credentials = cmp.Or(o.Credentials, dockerConfig(env))
+	line := newProgressLine(env)
+	o.Progress = func(done, total int64) {
+		line.show(int((done+dc.MiB-1)/dc.MiB), int((total+dc.MiB-1)/dc.MiB), "MiB of "+ref)
+	}
+	img, err := store.Pull(ctx, parsed, o)
+	if line.clear(); errors.Is(err, pull.ErrDenied) {
+		err = fmt.Errorf("%w; run docker login %s, or see --credentials", err, parsed.Host())
+	}
+	if err != nil {
+		return none, fmt.Errorf("pull %s: %w", parsed, err)
+	}
+	for _, arch := range img.Lacks {
+		fmt.Fprintf(env.Stderr, "dcctl: %s%s has no image for %s; give its jobs constraints: [arch != %[3]s]\n",
+			warningPrefix, ref, arch)
+	}
+	if err := store.Collect(ctx, time.Now(), env.imageUses); err != nil {
+		fmt.Fprintf(env.Stderr, "dcctl: %sreplaced images were not removed: %v\n", warningPrefix, err)
+	}
+	return pulledImage{img.Ref.String(), img.Config, img.DownloadedBytes}, nil
+}
+
+// dockerConfig returns the path of Docker's credentials file, or "".
+func dockerConfig(env *Env) string {
+	if dir := env.Getenv("DOCKER_CONFIG"); dir != "" {
+		return filepath.Join(dir, "config.json")
+	}
+	if home := env.Getenv("HOME"); home != "" {
+		return filepath.Join(home, ".docker", "config.json")
+	}
+	return ""
+}
+
+type pullFlags struct {
+	pullOptions
+	arch, task string
+}
+
+func runImagePull(ctx context.Context, env *Env, opts any, args []string) error {
+	o := opts.(*pullFlags)
+	if len(args) != 1 {
+		return usagef("image pull needs one reference")
+	}
+	ref, err := imagestore.Parse(args[0])
+	if err != nil {
+		return usagef("%v", err)
+	}
+	o.Architectures = strings.Fields(strings.ReplaceAll(o.arch, ",", " "))
+	if o.task != "" {
+		return pullForJob(ctx, env, pull.Store(o.task), ref, o.pullOptions)
+	}
+	img, err := pullImage(ctx, env, args[0], o.pullOptions)
+	if err != nil {
+		return err
+	}
+	if env.JSON {
+		return json.NewEncoder(env.Stdout).Encode(struct {
+			Image           string `json:"image"`
+			DownloadedBytes int64  `json:"downloaded_bytes"`
+		}{img.Ref, img.downloadedBytes})
+	}
+	fmt.Fprintln(env.Stderr, "downloaded", roundBytes(img.downloadedBytes))
+	_, err = fmt.Fprintln(env.Stdout, img.Ref)
+	return err
+}
+
+// pullForJob prints only the digest, or the error. Either is short enough to be reported with the end of the task.
+func pullForJob(ctx context.Context, env *Env, store pull.Store, ref imagestore.Ref, o pullOptions) error {
+	o.Policy = pull.IfMissing
+	img, err := store.Pull(ctx, ref, o)
+	if errors.Is(err, pull.ErrDenied) {
+		err = fmt.Errorf("%w; run dcctl image pull, or name a secret in pull-secret", err)
+	}
+	if err != nil {
+		text := err.Error()
+		fmt.Fprintln(env.Stderr, text[:min(len(text), dc.MaxReportedOutput-1)])
+		return exitError(ExitFailed)
+	}
+	_, err = fmt.Fprintln(env.Stdout, img.Ref.Digest)
+	return err
+}

@@ -1,0 +1,172 @@
+package job
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/imagestore"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/machine/job"
+)
+
+// This file is the leader's part in pulling images (docs/design/images.md).
+
+const maxMirrorBytes = 1024
+
+// pinImage gives a submission the digest that its reference has in the owner's store, or else the job that pulls it.
+func (s *Service) pinImage(ctx context.Context, sub *submission, by submitter, ref imagestore.Ref) error {
+	if err := s.makeStore(ctx, sub.Owner); err != nil {
+		return err
+	}
+	store := imagestore.Dir(sub.Owner.Uid)
+	text, err := s.readFile(ctx, store+"/"+oci.ImageIndexFile, dc.MaxImageIndexBytes)
+	var index oci.Index
+	if err == nil && text != nil {
+		err = json.Unmarshal(text, &index)
+	}
+	if err != nil {
+		return fmt.Errorf("read the list of your images: %w", err)
+	}
+	if pinned, found := ref.Pin(&index); found {
+		sub.Version.Image = pinned.String()
+		return nil
+	}
+	if err := s.cfg.Auth.AuthorizeBelow(by.Principal, dc.VerbWrite, "data/"+store); err != nil {
+		return fmt.Errorf("it has not been pulled: %w", err)
+	}
+	if name := sub.spec.PullSecret; name != "" {
+		if err := checkSecrets(s.cfg.Auth, by, []string{name}); err != nil {
+			return err
+		}
+		if err := s.cfg.CheckSecrets(ctx, policy.Subject(by.Principal), []string{name}); err != nil {
+			return err
+		}
+	}
+	mirror, err := s.readFile(dc.WithPrincipal(ctx, dc.System(0)), imagestore.MirrorFile, maxMirrorBytes)
+	if err != nil {
+		return err
+	}
+	spec := sub.spec.Puller(sub.Owner.Uid, sub.term.architectures(), strings.TrimSpace(string(mirror)))
+	sub.Version.Pull = &work.Pull{Image: ref.String(), Spec: spec.YAML(), Shape: spec.Shape()}
+	return nil
+}
+
+// makeStore acts as the daemon, since only root can write to the directory of the stores.
+func (s *Service) makeStore(ctx context.Context, o *work.Owner) error {
+	if s.cfg.Files.OwnDir == nil {
+		return dc.Errorf(dc.Unsupported, "", "", "the leader has no /dc/data")
+	}
+	ctx = dc.WithPrincipal(ctx, dc.System(0))
+	if err := s.cfg.Files.OwnDir(ctx, imagestore.Root, 0, 0, 0o755); err != nil {
+		return err
+	}
+	return s.cfg.Files.OwnDir(ctx, imagestore.Dir(o.Uid), o.Uid, o.Gid, 0o700)
+}
+
+// readFile returns nil for a file that does not exist.
+func (s *Service) readFile(ctx context.Context, name string, limitBytes int64) ([]byte, error) {
+	f, err := s.cfg.Files.FS(ctx).Open(name)
+	if errors.Is(err, dc.NotFound) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limitBytes))
+}
+
+// architectures lists those of the nodes that can run images, or that could until they were lost.
+func (t *term) architectures() []string {
+	t.lock()
+	defer t.mu.Unlock()
+	found := map[string]bool{}
+	for _, n := range t.broker.Cell.Nodes() {
+		if arch := n.Labels["arch"]; n.Labels[jobspec.ImagesLabel] == "true" && jobspec.CheckName(arch) == nil {
+			m, listed := t.cfg.Member(dc.NodeID(n.Id))
+			found[arch] = found[arch] || listed && !m.Removed
+		}
+	}
+	maps.DeleteFunc(found, func(_ string, used bool) bool { return !used })
+	return slices.Sorted(maps.Keys(found))
+}
+
+// beginSubmit notes that a user's submission may have found an image that no job has pinned yet.
+func (s *Service) beginSubmit(uid uint32) (end func()) {
+	done := make(chan struct{})
+	s.submitting.Store(done, uid)
+	return func() {
+		s.submitting.Delete(done)
+		close(done)
+	}
+}
+
+// awaitSubmits returns when the submissions of a user that are under way have been committed or refused.
+func (s *Service) awaitSubmits(ctx context.Context, uid uint32) error {
+	for done, owner := range s.submitting.Range {
+		if owner == uid {
+			select {
+			case <-done.(chan struct{}):
+			case <-ctx.Done():
+				return dc.Wrap(ctx.Err(), "job.images", "")
+			}
+		}
+	}
+	return nil
+}
+
+// Images describes the caller's store, and may create it or list a page of the images that the caller's jobs use.
+func (s *Service) Images(ctx context.Context, r *dcpb.JobsImagesRequest) (*dcpb.JobsImages, error) {
+	const op = "job.images"
+	t, p, err := s.admit(op, r.Header)
+	if err == nil {
+		err = cmp.Or(s.cfg.Format013.Check(), s.cfg.Auth.Authorize(p, dc.VerbRead, tree+"/.dc/images"))
+	}
+	if err != nil {
+		return nil, err
+	}
+	reply := &dcpb.JobsImages{Store: jobspec.DataPath + imagestore.Dir(p.UID)}
+	if r.Create {
+		return reply, dc.Wrap(s.makeStore(ctx, &work.Owner{Uid: p.UID, Gid: p.GID}), op, "")
+	}
+	if r.From == 0 {
+		reply.Architectures = t.architectures()
+		return reply, nil
+	}
+	if err := s.awaitSubmits(ctx, p.UID); err != nil {
+		return nil, err
+	}
+	return reply, t.replica.View(ctx, func(rd storage.Reader) error {
+		seen := 0
+		for j, own := range job.Owned(rd, p.UID, r.From) {
+			if seen++; seen > dc.MaxScanPage || len(reply.Uses) >= dc.MaxScanPage {
+				reply.Next = j.Id
+				break
+			}
+			if !own {
+				continue
+			}
+			name := "-" // its images must be kept all the same
+			if s.cfg.mayRead(p, j) {
+				name = j.Name
+			}
+			for _, image := range slices.Compact(job.Images(rd, j)) {
+				reply.Uses = append(reply.Uses, &dcpb.JobsImages_Use{Job: name, Image: image})
+			}
+		}
+		return nil
+	})
+}
