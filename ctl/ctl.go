@@ -73,6 +73,7 @@ func Commands() []*Command {
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),
 		endingWithin(cleanupGrace, imageCommands()...),
 		endingSoon(volumeCommands()), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
+		composeCommands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
 		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
@@ -94,6 +95,7 @@ func Main(ctx context.Context, env *Env, args []string) int {
 	if slices.Contains([]string{"help", "-h", "--help", "-help"}, args[0]) {
 		return report(env, nil, help(env, args[1:]))
 	}
+	args = composeVerbFirst(args)
 	cmd, rest := find(args)
 	if cmd == nil {
 		return unknown(env, args)

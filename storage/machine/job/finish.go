@@ -10,6 +10,8 @@ func (j *openJob) finishes(t *work.Task, shape *work.Shape, what work.Outcome_Wh
 	switch {
 	case shape.Restart == work.Shape_EXIT || t.Cause != work.Task_NONE || t.Version != j.Effective:
 		return false
+	case t.Index >= j.Count: // an extra task of update.surge
+		return false
 	case what == work.Outcome_SUCCEEDED:
 		return true
 	case what != work.Outcome_FAILED || j.Effective != j.Stable: // the scheduler must see the update fail

@@ -1,0 +1,118 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"missingos/scheduler/jobspec"
+)
+
+func composeDown(ctx context.Context, c composeCall) error {
+	if len(c.args) > 0 {
+		return usagef("compose down takes no arguments; stop one service with `dcctl job stop PROJECT-SERVICE`")
+	}
+	p, err := c.project(ctx)
+	if err != nil {
+		return err
+	}
+	if len(p.store.Services)+len(p.store.Volumes) == 0 {
+		c.warn("you have nothing of a project " + p.name + " in the cluster")
+		return nil
+	}
+	unlock, err := p.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	removed := &table{columns: []string{"removed", "name"}}
+	err = p.remove(ctx, c.volumes, removed)
+	return errors.Join(err, p.store.Save(), removed.print(c.Stdout, c.JSON))
+}
+
+func (p *composeProject) remove(ctx context.Context, volumes bool, removed *table) error {
+	jobs, err := p.jobsOf(nil)
+	if err == nil {
+		err = p.removeJobs(ctx, jobs, removed)
+	}
+	if err != nil {
+		return err
+	}
+	for _, name := range p.store.Secrets {
+		if err := os.Remove(p.store.SecretFile(name)); err == nil {
+			removed.rows = append(removed.rows, []string{"secret", name})
+		} else if !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	if p.store.Secrets = nil; !volumes {
+		return nil
+	}
+	for _, source := range append(slices.Clone(p.store.Volumes), p.store.AnonymousVolumes()) {
+		if _, err := os.Lstat(p.store.Local(source)); errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if err := p.removeVolume(source); err != nil {
+			return err
+		}
+		removed.rows = append(removed.rows, []string{"volume", source})
+	}
+	p.store.Services, p.store.Volumes = nil, nil
+	return nil
+}
+
+// removeJobs begins with the last, which nothing depends on.
+func (p *composeProject) removeJobs(ctx context.Context, jobs []*composeJob, removed *table) error {
+	defer p.showLine("")
+	for i, j := range slices.Backward(jobs) {
+		p.showLine(progressBar(len(jobs)-1-i, len(jobs)) + " stopping " + j.service)
+		if err := p.stopJob(ctx, j); err != nil {
+			return err
+		}
+		if err := os.Remove(j.dir); err != nil {
+			return err
+		}
+		removed.rows = append(removed.rows, []string{"job", filepath.Base(j.dir)})
+	}
+	return nil
+}
+
+func (p *composeProject) stopJob(ctx context.Context, j *composeJob) error {
+	if err := tellJob(j.dir, "stop"); err != nil {
+		return err
+	}
+	select {
+	case end := <-awaitEnd(j.dir):
+		return end.err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// removeVolume refuses a volume that another job of the caller mounts, as one of another project may.
+func (p *composeProject) removeVolume(source string) error {
+	jobs, err := p.readTable("jobs/.dc/ps")
+	if err != nil {
+		return err
+	}
+	for _, row := range jobs.rows {
+		if hasEnded(jobs.cell(row, "phase")) {
+			continue
+		}
+		name := jobs.cell(row, "job")
+		text, _ := os.ReadFile(filepath.Join(p.jobs, name, "spec.yaml")) // others' jobs cannot reach the volume
+		spec, err := jobspec.Parse(text)
+		if err == nil && slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool {
+			return strings.HasPrefix(v.Source+"/", source+"/")
+		}) {
+			return fmt.Errorf("%s was not deleted, because the job %s mounts it", source, name)
+		}
+	}
+	p.showLine("deleting " + source)
+	defer p.showLine("")
+	return os.RemoveAll(p.store.Local(source))
+}

@@ -1,0 +1,116 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/ctl/internal/compose"
+	"missingos/scheduler/jobspec"
+)
+
+// A composeProject is a project as the cluster has it.
+type composeProject struct {
+	*Env
+	name, jobs string
+	store      *compose.Store
+}
+
+// project reads the Compose file only if the project's name is not given.
+func (c composeCall) project(ctx context.Context) (*composeProject, error) {
+	if c.source.Name != "" {
+		return openComposeProject(c.Env, c.source.Name)
+	}
+	project, _, err := compose.Load(ctx, c.source)
+	if err != nil {
+		return nil, fmt.Errorf("%w\nThis command needs only the project's name, which -p gives", err)
+	}
+	return openComposeProject(c.Env, project.Name)
+}
+
+func openComposeProject(env *Env, name string) (*composeProject, error) {
+	mount, err := env.mount()
+	if err != nil {
+		return nil, err
+	}
+	store, err := compose.OpenStore(mount, os.Geteuid(), name)
+	if err != nil {
+		return nil, err
+	}
+	return &composeProject{env, name, filepath.Join(mount, "jobs"), store}, store.Read()
+}
+
+// lock waits for other commands that change the project, and reads what they have left.
+func (p *composeProject) lock(ctx context.Context) (unlock func(), err error) {
+	f, err := p.store.LockFile()
+	if err != nil {
+		return nil, err
+	}
+	p.showLine("waiting for another command that changes the project")
+	defer p.showLine("")
+	if err = flock(ctx, f, unix.LOCK_EX); err == nil {
+		err = p.store.Read()
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return func() { f.Close() }, nil
+}
+
+// A composeJob is the job that has a service's name.
+type composeJob struct {
+	jobStatus
+	service, dir string
+	spec         []byte
+	ours         bool // it is the caller's, and a job of this service
+}
+
+func (j *composeJob) ended() bool { return hasEnded(j.Phase) }
+
+func hasEnded(phase string) bool {
+	return phase == "succeeded" || phase == "failed" || phase == "stopped"
+}
+
+// job returns nil if there is none.
+func (p *composeProject) job(service string) (*composeJob, error) {
+	j := &composeJob{service: service, dir: filepath.Join(p.jobs, compose.JobName(p.name, service))}
+	var status struct {
+		jobStatus
+		Owner int
+	}
+	err := readStatus(j.dir+"/status", &status)
+	if j.jobStatus = status.jobStatus; err == nil && status.Owner == os.Geteuid() {
+		j.spec, err = os.ReadFile(j.dir + "/spec.yaml")
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if spec, failed := jobspec.Parse(j.spec); failed == nil {
+		j.ours = spec.Env[compose.ServiceVariable] == p.name+"/"+service
+	}
+	return j, err
+}
+
+// jobsOf returns the jobs of services, by default of all, in the order in which they were first started.
+func (p *composeProject) jobsOf(services []string) (jobs []*composeJob, err error) {
+	named := len(services) > 0
+	if !named {
+		services = p.store.Services
+	}
+	for _, service := range services {
+		switch j, err := p.job(service); {
+		case err != nil:
+			return nil, err
+		case j != nil && j.ours:
+			jobs = append(jobs, j)
+		case named:
+			return nil, fmt.Errorf("the project %s has no job for a service %s; see `dcctl compose ps`", p.name, service)
+		}
+	}
+	return jobs, nil
+}

@@ -1,0 +1,177 @@
+package ctl
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"missingos/ctl/internal/compose"
+	"missingos/scheduler/jobspec"
+)
+
+func composeConfig(ctx context.Context, c composeCall) error {
+	_, services, err := c.translate(ctx)
+	if err != nil || c.quiet {
+		return err
+	}
+	var out bytes.Buffer
+	for _, s := range slices.DeleteFunc(services, func(s *compose.Service) bool { return s.Replicas == 0 }) {
+		text, err := s.Spec()
+		if err != nil {
+			return err
+		}
+		if c.JSON {
+			_ = json.NewEncoder(&out).Encode(struct { // it has only text
+				Service   string               `json:"service"`
+				Job       string               `json:"job"`
+				DependsOn []compose.Dependency `json:"depends_on,omitempty"`
+				Spec      string               `json:"spec"`
+			}{s.Name, s.Job, s.DependsOn, string(text)})
+			continue
+		}
+		if out.Len() > 0 {
+			out.WriteString("---\n")
+		}
+		for _, d := range s.DependsOn {
+			fmt.Fprintf(&out, "# depends on %s: %s\n", d.Service, d.Condition)
+		}
+		out.Write(text)
+	}
+	_, err = out.WriteTo(c.Stdout)
+	return err
+}
+
+// jobs returns the project and the jobs of the named services, by default of all.
+func (c composeCall) jobs(ctx context.Context, services []string) (*composeProject, []*composeJob, error) {
+	p, err := c.project(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	jobs, err := p.jobsOf(services)
+	return p, jobs, err
+}
+
+func composePs(ctx context.Context, c composeCall) error {
+	p, jobs, err := c.jobs(ctx, c.args)
+	if err != nil {
+		return err
+	}
+	t := &table{columns: []string{"service", "job", "task", "state", "node", "ready", "exit", "ports", "reason"}}
+	for _, j := range jobs {
+		tasks, err := c.readTable(j.dir + "/ps")
+		if err != nil {
+			return err
+		}
+		ports := p.publishedPorts(j)
+		for _, row := range tasks.rows {
+			cell := func(column string) string { return tasks.cell(row, column) }
+			t.rows = append(t.rows, []string{
+				j.service, filepath.Base(j.dir), cell("task"), cell("state"), cell("node"), cell("ready"), cell("exit"),
+				cmp.Or(strings.Join(ports[cell("task")], ","), "-"), cell("reason"),
+			})
+		}
+	}
+	return t.print(c.Stdout, c.JSON)
+}
+
+// publishedPorts lists them by ready task, as ADDRESS:PORT->PORT.
+func (p *composeProject) publishedPorts(j *composeJob) map[string][]string {
+	byTask := map[string][]string{}
+	spec, err := jobspec.Parse(j.spec)
+	if err != nil {
+		return nil
+	}
+	for _, port := range spec.Publish {
+		text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", spec.Name+":"+port.Name)) // an ended job has none
+		for line := range strings.Lines(string(text)) {
+			if words := strings.Fields(line); len(words) > 1 {
+				published := fmt.Sprintf("%s->%d", words[0], spec.Ports[spec.Port(port.Name)].Number)
+				byTask[words[1]] = append(byTask[words[1]], published)
+			}
+		}
+	}
+	return byTask
+}
+
+func composeLogs(ctx context.Context, c composeCall) error {
+	p, jobs, err := c.jobs(ctx, c.args)
+	if err != nil {
+		return err
+	}
+	return p.printLogs(ctx, jobs, c.follow)
+}
+
+func (p *composeProject) printLogs(ctx context.Context, jobs []*composeJob, follow bool) error {
+	var printing sync.Mutex
+	group, ctx := errgroup.WithContext(ctx)
+	if !follow {
+		group.SetLimit(1)
+	}
+	for _, j := range jobs {
+		group.Go(func() error {
+			env := *p.Env
+			env.Stdout = &serviceLog{env: p.Env, service: j.service, printing: &printing}
+			return runJobLogs(ctx, &env, &follow, []string{filepath.Base(j.dir)})
+		})
+	}
+	return group.Wait()
+}
+
+// A serviceLog prints the whole lines of a job's log, which begin with the task, under the service's name.
+type serviceLog struct {
+	env      *Env
+	service  string
+	printing *sync.Mutex
+	rest     []byte
+}
+
+func (l *serviceLog) Write(text []byte) (int, error) {
+	l.rest = append(l.rest, text...)
+	end := bytes.LastIndexByte(l.rest, '\n') + 1
+	var out bytes.Buffer
+	for line := range strings.Lines(string(l.rest[:end])) {
+		if !l.env.JSON {
+			out.WriteString(l.service + "-" + line)
+			continue
+		}
+		task, line, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "| ")
+		_ = json.NewEncoder(&out).Encode(map[string]string{"service": l.service, "task": task, "line": line})
+	}
+	l.rest = l.rest[end:]
+	l.printing.Lock()
+	defer l.printing.Unlock()
+	_, err := out.WriteTo(l.env.Stdout)
+	return len(text), err
+}
+
+func composeExec(ctx context.Context, c composeCall) error {
+	if len(c.args) > 1 && c.args[1] == "--" {
+		c.args = slices.Delete(c.args, 1, 2)
+	}
+	if len(c.args) < 2 || c.index < 1 {
+		return usagef("compose exec needs a service and a command, and --index counts from 1")
+	}
+	_, jobs, err := c.jobs(ctx, c.args[:1])
+	if err != nil {
+		return err
+	}
+	tasks, err := c.readTable(jobs[0].dir + "/ps")
+	if err != nil {
+		return err
+	}
+	running := slices.DeleteFunc(tasks.rows, func(row []string) bool { return tasks.cell(row, "state") != "running" })
+	if len(running) < c.index {
+		return fmt.Errorf("%s has %d running tasks; see `dcctl compose ps`", c.args[0], len(running))
+	}
+	task := []string{filepath.Base(jobs[0].dir), tasks.cell(running[c.index-1], "task")}
+	return (&execOptions{terminal: c.terminal, stream: true}).run(ctx, c.Env, append(task, c.args[1:]...))
+}

@@ -1,0 +1,208 @@
+package compose
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// maxConflicts is how many conflicts an error names.
+const maxConflicts = 10
+
+// A file describes a file, a directory or a symbolic link. The zero value is one that does not exist.
+type file struct {
+	Mode    fs.FileMode `json:"mode"`
+	Content string      `json:"content"` // a digest, the target of a link, or "/" for a directory
+}
+
+// describe reads the file at a path, whose type is in info.
+func describe(path string, info fs.FileInfo) (f file, err error) {
+	switch f.Mode = info.Mode() & (fs.ModeType | fs.ModePerm); f.Mode.Type() {
+	case fs.ModeDir:
+		f.Content = "/"
+	case fs.ModeSymlink:
+		f.Content, err = os.Readlink(path)
+	case 0:
+		var in *os.File
+		if in, err = os.Open(path); err == nil {
+			defer in.Close()
+			f.Content, err = digestOf(in)
+		}
+	}
+	return f, err
+}
+
+func digestOf(r io.Reader) (string, error) {
+	h := sha256.New()
+	_, err := io.Copy(h, r)
+	return fmt.Sprintf("%x", h.Sum(nil)), err
+}
+
+// sameContent leaves out the permissions, which entry points change.
+func (f file) sameContent(other file) bool {
+	return f.Mode.Type() == other.Mode.Type() && f.Content == other.Content
+}
+
+// A fileChange makes a path of the store equal to a file of this machine, or removes it if that is the zero file.
+type fileChange struct {
+	file
+	path, source string
+	inline       string // the content, if there is no source
+}
+
+// A fileScan collects the files of this machine that an app mounts.
+type fileScan struct {
+	store    *Store
+	local    map[string]fileChange // by path in the store
+	roots    []upload              // whose source exists
+	writable []string              // paths in the store
+}
+
+func newFileScan(s *Store) *fileScan { return &fileScan{store: s, local: map[string]fileChange{}} }
+
+// add reads an upload, and writes a description of its files to inputs. A missing source leaves the store's copy as it
+// is: it may be a database that a fresh checkout lacks. Without a copy, the task's node makes an empty directory.
+func (s *fileScan) add(u upload, inputs io.Writer) error {
+	note := func(c fileChange) {
+		s.local[c.path] = c
+		fmt.Fprintf(inputs, "%q %v %q\n", c.path, c.Mode, c.Content)
+	}
+	if u.writable {
+		s.writable = append(s.writable, u.path)
+	}
+	if u.source == "" {
+		digest, err := digestOf(strings.NewReader(u.content))
+		note(fileChange{file: file{0o644, digest}, path: u.path, inline: u.content})
+		return err
+	}
+	root, err := filepath.EvalSymlinks(u.source)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	s.roots = append(s.roots, u)
+	return filepath.Walk(root, func(source string, info fs.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		f, err := describe(source, info)
+		if f.Content != "" { // sockets and devices are left out
+			note(fileChange{file: f, path: path.Join(u.path, strings.TrimPrefix(source, root)), source: source})
+		}
+		return err
+	})
+}
+
+func within(name, dir string) bool { return strings.HasPrefix(name+"/", dir+"/") }
+
+// changes compares three versions of each file: this machine's, the one that was last copied, and the store's. What
+// has changed only in the store stays, and what has changed in both places is a conflict.
+func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
+	for _, u := range s.roots { // a copy that was removed as a whole is made again
+		if _, err := os.Lstat(filepath.Join(s.store.dir, u.path)); errors.Is(err, fs.ErrNotExist) {
+			maps.DeleteFunc(s.store.Files, func(name string, _ file) bool { return within(name, u.path) })
+		}
+	}
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(s.store.Files))) {
+		if !s.isObsolete(name) {
+			continue
+		}
+		if stored, err := s.stored(name); err == nil && stored.sameContent(s.store.Files[name]) {
+			changes = append(changes, fileChange{path: name})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.local)) {
+		c, copied := s.local[name], s.store.Files[name]
+		if c.file == copied {
+			continue
+		}
+		switch stored, err := s.stored(name); {
+		case err == nil && (stored == file{} || stored.sameContent(copied) || stored.sameContent(c.file)):
+			changes = append(changes, c)
+		case len(conflicts) == maxConflicts:
+		case err != nil:
+			conflicts = append(conflicts, fmt.Sprintf("%s has changed, and its copy cannot be read: %v", c.source, err))
+		default:
+			conflicts = append(conflicts, fmt.Sprintf("%s has changed, and so has its copy %s; make them equal, or "+
+				"remove one", c.source, filepath.Join(s.store.dir, name)))
+		}
+	}
+	return changes, conflicts
+}
+
+// isObsolete tells whether a file that was copied has left a directory that services only read. Where a service
+// writes, the file may have become its data.
+func (s *fileScan) isObsolete(name string) bool {
+	_, kept := s.local[name]
+	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return within(name, u.path) }) &&
+		!slices.ContainsFunc(s.writable, func(dir string) bool { return within(name, dir) })
+}
+
+func (s *fileScan) stored(name string) (file, error) {
+	name = filepath.Join(s.store.dir, name)
+	info, err := os.Lstat(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return file{}, nil
+	} else if err != nil {
+		return file{}, err
+	}
+	return describe(name, info)
+}
+
+// apply works through os.Root, because a task may have replaced a directory of a copy with a symbolic link.
+func (c fileChange) apply(s *Store) error {
+	root, err := os.OpenRoot(s.dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if c.file == (file{}) {
+		if err := root.Remove(c.path); err == nil || !s.Files[c.path].Mode.IsDir() { // others' files keep a directory
+			delete(s.Files, c.path)
+			return err
+		}
+		return nil
+	}
+	if err := root.MkdirAll(path.Dir(c.path), 0o755); err != nil {
+		return err
+	}
+	if err := c.write(root); err != nil {
+		return fmt.Errorf("copy %s: %w", c.source, err)
+	}
+	s.Files[c.path] = c.file
+	return nil
+}
+
+func (c fileChange) write(root *os.Root) error {
+	if info, err := root.Lstat(c.path); err == nil && (info.Mode().Type() != c.Mode.Type() || !c.Mode.IsRegular()) {
+		if info.IsDir() && c.Mode.IsDir() {
+			return root.Chmod(c.path, c.Mode.Perm()|0o700)
+		}
+		if err := root.Remove(c.path); err != nil {
+			return err
+		}
+	}
+	switch {
+	case c.Mode.IsDir():
+		return errors.Join(root.Mkdir(c.path, 0o700), root.Chmod(c.path, c.Mode.Perm()|0o700))
+	case !c.Mode.IsRegular():
+		return root.Symlink(c.Content, c.path)
+	case c.source == "":
+		return replaceFile(root, c.path, c.Mode, strings.NewReader(c.inline))
+	}
+	in, err := os.Open(c.source)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	return replaceFile(root, c.path, c.Mode, in)
+}

@@ -1,0 +1,225 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"missingos/scheduler/jobspec"
+)
+
+// A Volume is a named volume.
+type Volume struct {
+	Name     string
+	Source   string // as specs name it
+	External bool   // it must exist, and is never removed
+	shared   bool   // x-dc says that it is not exclusive
+}
+
+// An upload is a file or a directory that is copied to the project's directory before a service starts.
+type upload struct {
+	path     string // relative to the project's directory
+	source   string // on this machine; empty for content
+	content  string
+	writable bool
+}
+
+// A secret is a value that is written to /dc/auth/secrets before a service starts.
+type secret struct{ name, file, content string }
+
+// systemDirs are what a container mounts to look at its machine or to control it. A copy would be of no use.
+var systemDirs = strings.Fields("/boot /dev /etc /lib /proc /run /sys /usr /var/lib/docker /var/log /var/run")
+
+func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
+	s.spec.Volumes = map[string]volume{}
+	for _, item := range c.Tmpfs {
+		target, options, _ := strings.Cut(item, ":")
+		if s.spec.Tmpfs = append(s.spec.Tmpfs, target); options != "" {
+			r.warn("tmpfs", "options have no effect: %s", serviceKeys.ignored["volumes.tmpfs"])
+		}
+	}
+	for _, v := range c.Volumes {
+		switch {
+		case v.Type == types.VolumeTypeTmpfs:
+			s.spec.Tmpfs = append(s.spec.Tmpfs, v.Target)
+		case v.Type == types.VolumeTypeBind:
+			t.bind(r, s, v.Source, v.Target, v.ReadOnly)
+		case v.Type != types.VolumeTypeVolume:
+			r.refuse("volumes", "%s: the type %s is not supported; use volume, bind or tmpfs", v.Target, v.Type)
+		case v.Source == "":
+			s.addAnonymous(v.Target)
+		case !filepath.IsLocal(cmp.Or(orZero(v.Volume).Subpath, ".")):
+			r.refuse("volumes", "%s: the subpath leads out of the volume", v.Target)
+		default:
+			source := path.Join(volumeDir(t.cluster.UID, t.project.Volumes[v.Source].Name), orZero(v.Volume).Subpath)
+			s.spec.Volumes[v.Target] = volume{Source: source, ReadOnly: v.ReadOnly}
+		}
+	}
+	for _, use := range c.Configs {
+		t.addConfig(r, s, use)
+	}
+	for _, use := range c.Secrets {
+		t.addSecret(r, s, use)
+	}
+}
+
+// bind mounts a path of this machine: itself if it is in /dc/data, and otherwise a copy.
+func (t *translation) bind(r report, s *Service, source, target string, readOnly bool) {
+	source = filepath.Clean(source)
+	if inData, ok := t.cluster.InData(source); ok {
+		s.spec.Volumes[target] = volume{Source: inData, ReadOnly: readOnly}
+		return
+	}
+	u := upload{source: source, writable: !readOnly}
+	info, err := os.Stat(source)
+	inSystem := slices.ContainsFunc(systemDirs, func(dir string) bool { return jobspec.Overlap(source, dir) })
+	switch beside, _ := filepath.Rel(t.project.WorkingDir, source); {
+	case err == nil && !info.IsDir() && !info.Mode().IsRegular():
+		r.refuse("volumes", "%s: %s", source, noDevices)
+	case filepath.IsLocal(beside):
+		u.path = path.Join("files", beside)
+	case source == "/" || inSystem && !(readOnly && err == nil && info.Mode().IsRegular()):
+		r.refuse("volumes", "%s belongs to one machine, and a task may run on any; "+
+			"use a named volume, or a path beside the Compose file", source)
+	case !inSystem && strings.Count(beside, "..") == 1: // the parent and its files move with the project
+		u.path = path.Join("parent", strings.TrimPrefix(beside, ".."))
+	default:
+		u.path = path.Join("host", source)
+	}
+	if u.path != "" {
+		s.addUpload(target, u)
+	}
+}
+
+func (s *Service) addUpload(target string, u upload) {
+	s.uploads = append(s.uploads, u)
+	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.path), ReadOnly: !u.writable}
+}
+
+// addAnonymous gives each task a volume of its own. A task that replaces another while that runs cannot have its
+// files, so such a service writes to its image instead.
+func (s *Service) addAnonymous(target string) {
+	if s.surges() {
+		return
+	}
+	name := url.QueryEscape(strings.TrimPrefix(target, "/")) + "-$DC_INDEX"
+	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, anonymousDir, s.Name, name), Exclusive: true}
+}
+
+// UseImage sets the image's pinned reference, and adds a volume for each path that the image declares as one and the
+// service does not mount.
+func (s *Service) UseImage(reference string, volumes map[string]struct{}) {
+	s.spec.Image = reference
+	for _, declared := range slices.Sorted(maps.Keys(volumes)) {
+		target := path.Clean("/" + declared)
+		taken := slices.AppendSeq(slices.Concat(s.spec.Tmpfs, []string{"/run", "/tmp"}), maps.Keys(s.spec.Volumes))
+		if !slices.ContainsFunc(taken, func(other string) bool { return jobspec.Overlap(target, other) }) {
+			s.addAnonymous(target)
+		}
+	}
+}
+
+func (t *translation) addConfig(r report, s *Service, use types.ServiceConfigObjConfig) {
+	c, target := t.project.Configs[use.Source], path.Join("/", cmp.Or(use.Target, use.Source))
+	checkKeys(t.report("configs", use.Source), fileKeys, c)
+	switch _, err := os.Stat(c.File); {
+	case bool(c.External):
+		r.refuse("configs", "%s is external; give it a file or content", use.Source)
+	case c.File == "":
+		s.addUpload(target, upload{path: path.Join("configs", url.QueryEscape(use.Source)), content: c.Content})
+	case err != nil:
+		r.refuse("configs", "%s: %v", use.Source, err)
+	default:
+		t.bind(r, s, c.File, target, true)
+	}
+}
+
+func (t *translation) addSecret(r report, s *Service, use types.ServiceSecretConfig) {
+	c, file := t.project.Secrets[use.Source], strings.TrimPrefix(cmp.Or(use.Target, use.Source), "/run/secrets/")
+	checkKeys(t.report("secrets", use.Source), fileKeys, c)
+	if strings.Contains(file, "/") {
+		r.refuse("secrets", "%s: secrets are files of /run/secrets; give the target only a name", use.Target)
+		return
+	}
+	s.spec.Secrets = append(s.spec.Secrets, file+"="+c.Name)
+	if !c.External {
+		s.secrets = append(s.secrets, secret{name: c.Name, file: c.File, content: c.Content})
+	}
+}
+
+func (t *translation) addVolumes() {
+	for _, name := range t.project.VolumeNames() {
+		c, r := t.project.Volumes[name], t.report("volumes", name)
+		checkKeys(r, volumeKeys, c)
+		if c.Driver != "" && c.Driver != "local" {
+			r.refuse("driver", "%s: volumes are in /dc/data; leave it out", c.Driver)
+		}
+		if !filepath.IsLocal(c.Name) || c.Name == "." || strings.ContainsAny(c.Name, "/$") {
+			r.refuse("name", "%q is not the name of a volume", c.Name)
+		}
+		var extension struct{ Exclusive *bool }
+		if said, err := c.Extensions.Get(extensionKey, &extension); err != nil || said && extension.Exclusive == nil {
+			r.refuse(extensionKey, "want {exclusive: false}")
+		}
+		t.Volumes = append(t.Volumes, Volume{
+			Name: name, Source: volumeDir(t.cluster.UID, c.Name), External: bool(c.External),
+			shared: extension.Exclusive != nil && !*extension.Exclusive,
+		})
+	}
+}
+
+// chooseExclusive makes a directory exclusive if one task in the whole project writes to it.
+func (t *translation) chooseExclusive() {
+	var written []string
+	for _, v := range t.Volumes {
+		if v.shared {
+			written = append(written, v.Source)
+		}
+	}
+	for _, s := range t.Services {
+		for _, v := range s.spec.Volumes {
+			if !v.ReadOnly {
+				written = append(written, v.Source)
+			}
+		}
+	}
+	for _, s := range t.Services {
+		for _, target := range slices.Sorted(maps.Keys(s.spec.Volumes)) {
+			v := s.spec.Volumes[target]
+			others := slices.DeleteFunc(slices.Clone(written), func(w string) bool { return !jobspec.Overlap(w, v.Source) })
+			switch {
+			case v.ReadOnly || v.Exclusive || len(others) > 1 || s.spec.Count != 1 || s.isFile(v):
+			case s.surges():
+				t.report("services", s.Name).warn("volumes", "%s is not exclusive: with start-first, two tasks use it "+
+					"during an update", target)
+			default:
+				v.Exclusive = true
+				s.spec.Volumes[target] = v
+			}
+		}
+	}
+}
+
+// isFile tells whether a volume is the copy of a single file.
+func (s *Service) isFile(v volume) bool {
+	return slices.ContainsFunc(s.uploads, func(u upload) bool {
+		info, err := os.Stat(u.source)
+		return path.Join(s.dir, u.path) == v.Source && err == nil && !info.IsDir()
+	})
+}
+
+// The places in /dc/data, as specs name them.
+const anonymousDir = "anonymous" // in a project's directory
+
+func userDir(uid int) string { return fmt.Sprintf("%scompose-%d", jobspec.DataPath, uid) }
+
+func projectDir(uid int, project string) string { return path.Join(userDir(uid), "projects", project) }
+func volumeDir(uid int, name string) string     { return path.Join(userDir(uid), "volumes", name) }

@@ -1,0 +1,119 @@
+package compose
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"missingos/scheduler/jobspec"
+)
+
+// Docker's defaults for a health check.
+const (
+	healthInterval = 30 * time.Second
+	healthTimeout  = 30 * time.Second
+)
+
+// setProcess translates what a task runs.
+func (s *Service) setProcess(r report, project string, c *types.ServiceConfig) {
+	const build = "the cluster builds no images; build and push it, as with `docker compose build --push`"
+	switch {
+	case c.Image == "":
+		r.refuse("build", "%s, and name it in image", build)
+	case c.Build != nil:
+		r.warn("build", "has no effect: %s", build)
+	}
+	switch s.PullPolicy = cmp.Or(c.PullPolicy, types.PullPolicyMissing); s.PullPolicy {
+	case types.PullPolicyAlways, types.PullPolicyMissing, types.PullPolicyNever:
+	case types.PullPolicyBuild:
+		r.refuse("pull_policy", build)
+	default: // an interval
+		s.PullPolicy = types.PullPolicyAlways
+	}
+	p := &s.spec
+	p.Name, p.Image, p.User, p.Workdir, p.StopSignal = s.Job, c.Image, c.User, c.WorkingDir, c.StopSignal
+	p.Env = map[string]string{ServiceVariable: project + "/" + s.Name}
+	for name, value := range c.Environment {
+		if value != nil && name != ServiceVariable {
+			p.Env[name] = *value
+		}
+	}
+	s.setCommand(r, c)
+	if c.StopGracePeriod != nil {
+		if time.Duration(*c.StopGracePeriod) > jobspec.MaxGrace {
+			r.refuse("stop_grace_period", "is longer than %v (MaxGrace); shorten it", jobspec.MaxGrace)
+		} else {
+			p.Grace = c.StopGracePeriod.String()
+		}
+	}
+	for _, option := range c.SecurityOpt { // this one always holds
+		if !strings.HasPrefix(option, "no-new-privileges") || strings.HasSuffix(option, "false") {
+			r.refuse("security_opt", "%s: %s", option, noPrivileges)
+		}
+	}
+	if system, architecture, both := strings.Cut(c.Platform, "/"); both && system == "linux" {
+		architecture, _, _ = strings.Cut(architecture, "/")
+		p.Constraints = append(p.Constraints, "arch == "+goArchitecture(architecture))
+	} else if c.Platform != "" && c.Platform != "linux" {
+		r.refuse("platform", "%s: nodes run only images for Linux", c.Platform)
+	}
+}
+
+func goArchitecture(name string) string {
+	return cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[name], name)
+}
+
+// setCommand follows Docker: an entrypoint, also an empty one, removes the image's Cmd.
+func (s *Service) setCommand(r report, c *types.ServiceConfig) {
+	switch {
+	case c.Entrypoint != nil:
+		entrypoint := []string(c.Entrypoint)
+		if slices.Equal(entrypoint, []string{""}) {
+			entrypoint = nil
+		}
+		if s.spec.Command = slices.Concat(entrypoint, c.Command); len(s.spec.Command) == 0 {
+			r.refuse("entrypoint", "is empty, so the service needs a command")
+		}
+	case c.Command != nil:
+		s.spec.Args = (*[]string)(&c.Command)
+	}
+}
+
+func (s *Service) setHealth(r report, c *types.HealthCheckConfig) {
+	h := &s.spec.Health
+	switch {
+	case c == nil:
+		return
+	case c.Disable || len(c.Test) > 0 && c.Test[0] == "NONE":
+		h.Disable = true
+		return
+	case len(c.Test) < 2:
+		r.warn("healthcheck", "has no effect without a test: the image's check holds as it is")
+		return
+	case c.Test[0] == "CMD-SHELL":
+		h.Command = slices.Concat([]string{"/bin/sh", "-c"}, c.Test[1:])
+	default:
+		h.Command = c.Test[1:]
+	}
+	h.Interval = cmp.Or(orZero(c.Interval), types.Duration(healthInterval)).String()
+	h.Timeout = cmp.Or(orZero(c.Timeout), types.Duration(healthTimeout)).String()
+	h.Grace, h.Failures = durationText(orZero(c.StartPeriod)), min(orZero(c.Retries), jobspec.MaxRetries)
+}
+
+func orZero[T any](p *T) (value T) {
+	if p != nil {
+		value = *p
+	}
+	return value
+}
+
+// durationText is empty for zero, which Compose takes for the default.
+func durationText(d types.Duration) string {
+	if d == 0 {
+		return ""
+	}
+	return d.String()
+}

@@ -1,0 +1,257 @@
+package compose
+
+import (
+	"bytes"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"missingos/srv/dc"
+)
+
+// secretRounds makes guessing a secret from its digest slow. The digest is in backups, which lack the secret.
+const secretRounds = 100_000
+
+// A Store is the directory of a project. Hold the lock of [Store.LockFile] from [Store.Read] to the last change.
+type Store struct {
+	State
+	mount, dir string
+	uid        int
+}
+
+// State is what `up` has made. It is written before the things that it lists, so that `down` finds all of them.
+type State struct {
+	Services []string        `json:"services"`
+	Volumes  []string        `json:"volumes"` // sources, without the external ones
+	Secrets  []string        `json:"secrets"`
+	Files    map[string]file `json:"files"` // what was last copied, by path in the directory
+	Salt     string          `json:"salt"`  // of the digests of secrets
+}
+
+// OpenStore returns the store of one of the caller's projects. It need not exist.
+func OpenStore(mount string, uid int, project string) (*Store, error) {
+	if !filepath.IsLocal(project) || strings.ContainsAny(project, "/.") {
+		return nil, fmt.Errorf("%q is not the name of a project", project)
+	}
+	s := &Store{mount: mount, uid: uid}
+	s.dir = s.Local(projectDir(uid, project))
+	if err := s.checkOwner(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Local returns the path on this machine of one in a spec.
+func (s *Store) Local(path string) string {
+	return filepath.Join(s.mount, strings.TrimPrefix(path, "/dc/"))
+}
+
+// checkOwner refuses a directory that somebody else has made, since any user can take a free name in /dc/data.
+func (s *Store) checkOwner() error {
+	dir := s.Local(userDir(s.uid))
+	info, err := os.Lstat(dir)
+	if err == nil && (!info.IsDir() || int(info.Sys().(*syscall.Stat_t).Uid) != s.uid) {
+		return fmt.Errorf("%s is not a directory of yours; have its owner or root move it away", dir)
+	}
+	return err
+}
+
+// LockFile creates the store if necessary, and opens the file whose flock keeps two commands apart.
+func (s *Store) LockFile() (*os.File, error) {
+	if err := os.Mkdir(s.Local(userDir(s.uid)), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	if err := s.checkOwner(); err != nil {
+		return nil, err
+	}
+	for _, dir := range []string{s.dir, s.Local(volumeDir(s.uid, ""))} {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return nil, err
+		}
+	}
+	return os.OpenFile(filepath.Join(s.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+}
+
+func (s *Store) stateFile() string { return filepath.Join(s.dir, "state.json") }
+
+// Read loads the state, which is empty for a project that was never started.
+func (s *Store) Read() error {
+	s.State = State{Files: map[string]file{}, Salt: rand.Text()}
+	text, err := os.ReadFile(s.stateFile())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, &s.State); err != nil || s.Files == nil {
+		return fmt.Errorf("%s is damaged; restore it from a snapshot, or remove it", s.stateFile())
+	}
+	return nil
+}
+
+// Save replaces the stored state.
+func (s *Store) Save() error {
+	text, err := json.Marshal(s.State)
+	if err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(s.dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return replaceFile(root, filepath.Base(s.stateFile()), 0o600, bytes.NewReader(text))
+}
+
+// replaceFile writes under another name first, so that nobody sees a part of the file. The project's lock lets all
+// files of a directory share that name.
+func replaceFile(root *os.Root, path string, mode fs.FileMode, content io.Reader) error {
+	temporary := filepath.Join(filepath.Dir(path), ".dc-compose-upload")
+	_ = root.Remove(temporary) // a command that was killed may have left it
+	f, err := root.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(f, content)
+	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, root.Remove(temporary))
+	}
+	return root.Rename(temporary, path)
+}
+
+// AnonymousVolumes returns the directory with the project's anonymous volumes, as specs name it.
+func (s *Store) AnonymousVolumes() string {
+	return filepath.Join(projectDir(s.uid, filepath.Base(s.dir)), anonymousDir)
+}
+
+// Changes are what an app needs written before its jobs are submitted.
+type Changes struct {
+	store   *Store
+	files   []fileChange
+	secrets map[string]secretValue // by name
+}
+
+type secretValue struct {
+	value  []byte
+	digest string
+}
+
+// Prepare compares the services' files and secrets with the store, and puts their digest into the specs of those
+// that use them. It changes nothing in the cluster. A conflict or a missing input gives [Refusals].
+func (s *Store) Prepare(services []*Service, volumes []Volume) (*Changes, error) {
+	c := &Changes{store: s, secrets: map[string]secretValue{}}
+	files := newFileScan(s)
+	var refusals, warnings []string
+	for _, service := range services {
+		r := report{"services." + service.Name, &refusals, &warnings}
+		inputs := sha256.New()
+		for _, u := range service.uploads {
+			if err := files.add(u, inputs); err != nil {
+				r.refuse("volumes", "%v", err)
+			}
+		}
+		for _, secret := range service.secrets {
+			if err := c.addSecret(secret); err != nil {
+				r.refuse("secrets", "%s: %v", secret.name, err)
+			}
+			fmt.Fprintln(inputs, c.secrets[secret.name].digest)
+		}
+		if len(service.uploads)+len(service.secrets) > 0 {
+			service.spec.Env[inputsVariable] = fmt.Sprintf("%.8x", inputs.Sum(nil))
+		}
+		s.Services = appendNew(s.Services, service.Name)
+	}
+	for _, v := range volumes {
+		if !v.External {
+			s.Volumes = appendNew(s.Volumes, v.Source)
+		} else if _, err := os.Stat(s.Local(v.Source)); err != nil {
+			refusals = append(refusals, fmt.Sprintf("volumes.%s: it is external, so make its directory: %v", v.Name, err))
+		}
+	}
+	var conflicts []string
+	if c.files, conflicts = files.changes(); len(refusals)+len(conflicts) > 0 {
+		return nil, Refusals(append(refusals, conflicts...))
+	}
+	return c, nil
+}
+
+func appendNew(list []string, item string) []string {
+	if slices.Contains(list, item) {
+		return list
+	}
+	return append(list, item)
+}
+
+func (c *Changes) addSecret(s secret) error {
+	if _, known := c.secrets[s.name]; known {
+		return nil
+	}
+	value := []byte(s.content)
+	if s.file != "" {
+		f, err := os.Open(s.file)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if value, err = io.ReadAll(io.LimitReader(f, dc.MaxSecretBytes+1)); err != nil {
+			return err
+		}
+	}
+	if len(value) == 0 || len(value) > dc.MaxSecretBytes {
+		return fmt.Errorf("its file or variable must have from 1 to %d bytes (MaxSecretBytes)", dc.MaxSecretBytes)
+	}
+	// HMAC pads a short key with zeros, so the value itself would not do as the key.
+	key := sha256.Sum256(value)
+	digest, err := pbkdf2.Key(sha256.New, string(key[:]), []byte(c.store.Salt+s.name), secretRounds, 16)
+	c.secrets[s.name] = secretValue{value, fmt.Sprintf("%x", digest)}
+	return err
+}
+
+// SecretFile returns the path of a secret on this machine.
+func (s *Store) SecretFile(name string) string { return filepath.Join(s.mount, "auth/secrets", name) }
+
+// CreateSecrets writes the secrets that the cluster lacks, so that it can check the specs. No task has them yet.
+func (c *Changes) CreateSecrets() error {
+	return c.writeSecrets(func(name string) bool {
+		_, err := os.Stat(c.store.SecretFile(name))
+		return err != nil
+	})
+}
+
+// Apply writes the secrets and copies the files. It calls progress before each file.
+func (c *Changes) Apply(progress func(done, total int) error) error {
+	// All are written, since a restore of the cluster may have lost their values.
+	if err := c.writeSecrets(func(string) bool { return true }); err != nil {
+		return err
+	}
+	var err error
+	for i := 0; i < len(c.files) && err == nil; i++ {
+		if err = progress(i, len(c.files)); err == nil {
+			err = c.files[i].apply(c.store)
+		}
+	}
+	return errors.Join(err, c.store.Save())
+}
+
+func (c *Changes) writeSecrets(wanted func(name string) bool) error {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(c.secrets)), func(name string) bool { return !wanted(name) })
+	for _, name := range names {
+		c.store.Secrets = appendNew(c.store.Secrets, name)
+	}
+	err := c.store.Save()
+	for i := 0; i < len(names) && err == nil; i++ {
+		err = os.WriteFile(c.store.SecretFile(names[i]), c.secrets[names[i]].value, 0o600)
+	}
+	return err
+}

@@ -1,0 +1,205 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	"gopkg.in/yaml.v3"
+)
+
+// Variables that every task of a project has.
+const (
+	// ServiceVariable is PROJECT/SERVICE. It tells a project's jobs from others of the same name.
+	ServiceVariable = "DC_COMPOSE"
+	// inputsVariable is a digest of a service's files and secrets, so that a change of those is an update of its job.
+	inputsVariable = "DC_COMPOSE_INPUTS"
+)
+
+// extensionKey holds keys of a spec in a service, and `exclusive` in a volume.
+const extensionKey = "x-dc"
+
+// A Cluster is what a translation needs to know of where it will run.
+type Cluster struct {
+	UID int
+	// InData returns the path that specs have for a file of this machine that is in /dc/data.
+	InData func(path string) (string, bool)
+}
+
+// An App is a translated project.
+type App struct {
+	Name     string
+	Services []*Service // each after those that it depends on
+	Volumes  []Volume   // the named ones that a service mounts
+	Defined  []string   // the names of all services, also those of other profiles
+	Warnings []string
+}
+
+// A Service is one job.
+type Service struct {
+	Name, Job  string
+	Image      string
+	PullPolicy string // always, missing or never
+	Replicas   int    // 0: the job is not to run
+	DependsOn  []Dependency
+	Awaited    bool // another service waits for it to complete
+
+	spec      spec
+	extension yaml.Node // x-dc
+	dir       string    // of the project, as specs name it
+	uploads   []upload
+	secrets   []secret
+}
+
+// A Dependency is a service that must meet a condition before another starts.
+type Dependency struct {
+	Service   string `json:"service"`
+	Condition string `json:"condition"`
+	Required  bool   `json:"required"`
+}
+
+// The conditions of a Dependency.
+const (
+	Started   = types.ServiceConditionStarted
+	Healthy   = types.ServiceConditionHealthy
+	Completed = types.ServiceConditionCompletedSuccessfully
+)
+
+// Refusals are all the reasons why a project cannot run, each with its key.
+type Refusals []string
+
+func (r Refusals) Error() string {
+	return "nothing was started, because:\n  " + strings.Join(r, "\n  ")
+}
+
+// OrNil is nil if there are no refusals.
+func (r Refusals) OrNil() error {
+	if len(r) == 0 {
+		return nil
+	}
+	return r
+}
+
+// A report collects the refusals and warnings of one object, such as services.web.
+type report struct {
+	object             string
+	refusals, warnings *[]string
+}
+
+func (r report) refuse(key, format string, args ...any) { r.add(r.refusals, key, format, args...) }
+func (r report) warn(key, format string, args ...any)   { r.add(r.warnings, key, format, args...) }
+
+func (r report) add(lines *[]string, key, format string, args ...any) {
+	line := strings.Trim(r.object+"."+key, ".") + ": " + fmt.Sprintf(format, args...)
+	if !slices.Contains(*lines, line) {
+		*lines = append(*lines, line)
+	}
+}
+
+// A translation is one call of Translate.
+type translation struct {
+	App
+	cluster  Cluster
+	project  *types.Project
+	refusals []string
+}
+
+func (t *translation) report(section, name string) report {
+	return report{strings.TrimSuffix(section+"."+name, "."), &t.refusals, &t.Warnings}
+}
+
+// Translate compiles a project. Its error is [Refusals].
+func Translate(project *types.Project, cluster Cluster) (*App, error) {
+	t := &translation{App: App{Name: project.Name}, cluster: cluster, project: project.WithoutUnnecessaryResources()}
+	t.Defined = slices.Concat(project.ServiceNames(), project.DisabledServiceNames())
+	if len(project.Jobs) > 0 {
+		t.report("jobs", "").refuse("", "is not supported; write a spec of type batch or cron")
+	}
+	if len(project.Services) == 0 {
+		t.report("services", "").refuse("", "there are none, or none in the profiles that are selected")
+	}
+	for _, name := range project.ServiceNames() {
+		t.addService(name)
+	}
+	t.checkNetworks()
+	t.addVolumes()
+	t.chooseExclusive()
+	jobs := map[string]string{}
+	for _, s := range t.Services {
+		r := t.report("services", s.Name)
+		if other, taken := jobs[s.Job]; taken {
+			r.refuse("", "its job would have the same name as that of %s; rename one of them", other)
+		}
+		jobs[s.Job] = s.Name
+		if _, err := s.Spec(); err != nil && s.Image != "" {
+			r.refuse("", "%v", err)
+		}
+	}
+	if len(t.refusals) > 0 {
+		return nil, Refusals(t.refusals)
+	}
+	return &t.App, nil
+}
+
+// JobName returns the name of a service's job.
+func JobName(project, service string) string { return strings.ToLower(project + "-" + service) }
+
+// Service returns nil if the app has none of that name.
+func (a *App) Service(name string) *Service {
+	if i := slices.IndexFunc(a.Services, func(s *Service) bool { return s.Name == name }); i >= 0 {
+		return a.Services[i]
+	}
+	return nil
+}
+
+// addService adds a service after those that it depends on. The library has refused cycles.
+func (t *translation) addService(name string) *Service {
+	if s := t.Service(name); s != nil {
+		return s
+	}
+	c := t.project.Services[name]
+	s := &Service{
+		Name: name, Job: JobName(t.Name, name), Image: c.Image, Replicas: c.GetScale(),
+		dir: projectDir(t.cluster.UID, t.Name),
+	}
+	r := t.report("services", name)
+	for _, other := range slices.Sorted(maps.Keys(c.DependsOn)) {
+		if _, enabled := t.project.Services[other]; !enabled {
+			continue // it is not required
+		}
+		d := Dependency{other, cmp.Or(c.DependsOn[other].Condition, Started), c.DependsOn[other].Required}
+		s.DependsOn = append(s.DependsOn, d)
+		first := t.addService(other)
+		if first.Awaited = first.Awaited || d.Condition == Completed; first.Replicas == 0 && d.Condition != Started {
+			r.refuse("depends_on", "%s has no replicas, so it cannot meet %s", other, d.Condition)
+		}
+	}
+	t.Services = append(t.Services, s)
+	checkKeys(r, serviceKeys, c)
+	s.setExtension(r, c.Extensions)
+	s.setProcess(r, t.Name, &c)
+	s.setHealth(r, c.HealthCheck)
+	s.setDeployment(r, &c)
+	t.setNetwork(r, s, &c)
+	t.setMounts(r, s, &c)
+	return s
+}
+
+func (s *Service) setExtension(r report, extensions types.Extensions) {
+	keys, said := extensions[extensionKey]
+	if !said {
+		return
+	}
+	if err := s.extension.Encode(keys); err != nil || s.extension.Kind != yaml.MappingNode {
+		r.refuse(extensionKey, "want a mapping with keys of a job's spec")
+		s.extension = yaml.Node{}
+	}
+	for _, key := range []string{"name", "type", "image", "count"} {
+		if entry(&s.extension, key) != nil {
+			r.refuse(extensionKey+"."+key, "follows from the service; leave it out")
+		}
+	}
+}
