@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"missingos/tests/internal/binaries"
+	"missingos/tests/internal/images"
 	"missingos/tests/internal/localcluster"
 )
 
@@ -37,6 +38,9 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "mkimage" {
+		os.Exit(images.Main(os.Args[1:]))
+	}
 	var err error
 	slots.free, err = strconv.Atoi(cmp.Or(os.Getenv("DC_SCRIPT_CLUSTERS"), strconv.Itoa(defaultClusters)))
 	if err != nil || slots.free < 1 {
@@ -48,9 +52,21 @@ func TestMain(m *testing.M) {
 		_ = os.Setenv("PATH", os.Getenv("PATH")+":"+clients)
 	}
 	clearAway()
+	if err := installMkimage(); err != nil {
+		fmt.Fprintln(os.Stderr, "script:", err)
+		os.Exit(2)
+	}
 	status := m.Run()
 	sweep(runDir)
 	os.Exit(status)
+}
+
+// installMkimage puts this program on the PATH of all scripts, under the name mkimage.
+func installMkimage() error {
+	self, err := os.Executable()
+	dir := filepath.Join(runDir, "tools")
+	return cmp.Or(err, os.MkdirAll(dir, 0o755), os.Symlink(self, filepath.Join(dir, "mkimage")),
+		os.Setenv("PATH", os.Getenv("PATH")+":"+dir))
 }
 
 // A semaphore gives its next free slot to the waiter that expects to keep it longest.

@@ -51,6 +51,7 @@
 //	xattr NAME FILE       prints an attribute
 //	abort_mounts NODE...  fails the calls on the mounts of killed nodes, which would wait for 30 s
 //	worker NAME           joins a worker
+//	mkimage NAME LAYOUT   builds an image: base, postgres, redis or nginx (tests/internal/images)
 //
 // # Running
 //

@@ -1,0 +1,9 @@
+#!/bin/sh
+# The master process stays root, and starts its workers as nginx.
+set -e
+if [ "$1" = nginx ]; then
+	for script in /docker-entrypoint.d/*.sh; do
+		[ ! -x "$script" ] || "$script"
+	done
+fi
+exec "$@"
