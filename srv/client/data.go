@@ -337,6 +337,7 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	q := &dcpb.DataMakeRequest{
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target, Exclusive: m.Exclusive, Now: d.now(),
 		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable, Claim: uint32(m.Claim),
+		ImageUid: m.Image.UID, ImageGid: m.Image.GID,
 	}
 	if f := m.Fill; f != nil {
 		q.Fill = &dcpb.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}
@@ -440,6 +441,7 @@ func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir fil
 func (d *Data) SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file.Attr, error) {
 	q := &dcpb.DataSetAttrRequest{
 		Ino: uint64(ino), Mode: a.Mode, Uid: a.UID, Gid: a.GID, Size: a.Size, Atime: a.Atime, Mtime: a.Mtime, TimesNow: a.Now, Open: a.Open, Now: d.now(),
+		ImageUid: a.ImageUID, ImageGid: a.ImageGID,
 	}
 	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h

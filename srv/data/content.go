@@ -101,6 +101,12 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 	}
 	set := &command.DataSetAttr{
 		Ino: q.Ino, Mode: q.Mode, Uid: q.Uid, Gid: q.Gid, Size: q.Size, Atime: q.Atime, Mtime: q.Mtime, TimesNow: q.TimesNow, Open: q.Open,
+		ImageUid: q.ImageUid, ImageGid: q.ImageGid,
+	}
+	if q.ImageUid != nil || q.ImageGid != nil {
+		if err := s.cfg.Format013.Check(); err != nil {
+			return nil, err
+		}
 	}
 	c := &command.DataCommand{Op: &command.DataCommand_SetAttr{SetAttr: set}}
 	if q.Size != nil {

@@ -119,11 +119,13 @@ func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcp
 
 // Make creates a file of any type.
 func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.DataAttrReply, error) {
-	var fill *command.DataFill
-	if f := q.Fill; f != nil {
+	if q.Fill != nil || q.ImageUid != 0 || q.ImageGid != 0 {
 		if err := s.cfg.Format013.Check(); err != nil {
 			return nil, err
 		}
+	}
+	var fill *command.DataFill
+	if f := q.Fill; f != nil {
 		fill = &command.DataFill{Data: f.Data, Mtime: f.Mtime, XattrName: f.XattrName, XattrValue: f.XattrValue}
 	}
 	open := s.openFiles(dc.GroupID(q.Header.GetGroup()))
@@ -137,6 +139,7 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 	out, err := s.change(ctx, "create", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{
 		Parent: q.Parent, Name: q.Name, Mode: q.Mode, Rdev: q.Rdev, Target: q.Target, Exclusive: q.Exclusive,
 		FullMode: q.FullMode, Nameless: q.Nameless, Linkable: q.Linkable, Fill: fill,
+		ImageUid: q.ImageUid, ImageGid: q.ImageGid,
 		Whiteout: q.Mode&file.TypeMask == file.CharDev && q.Rdev == 0 && s.cfg.Format012.Check() == nil,
 	}}})
 	if err == nil && q.Session != 0 {

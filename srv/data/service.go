@@ -346,7 +346,8 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, IsTrash: data.IsTrash(in), Quotas: data.QuotasOf(in),
-		Layout: uint32(data.LayoutOf(in)),
-		Acl:    data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
+		Layout:   uint32(data.LayoutOf(in)),
+		ImageUid: in.ImageUid, ImageGid: in.ImageGid,
+		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
 	}
 }

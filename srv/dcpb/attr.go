@@ -10,6 +10,6 @@ func (a *DataAttr) FileAttr() file.Attr {
 		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
 		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(), Quotas: file.NewQuotas(a.GetQuotas()),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
-		Settings: a.GetSettings().Settings(),
+		Settings: a.GetSettings().Settings(), Image: file.ImageOwner{UID: a.GetImageUid(), GID: a.GetImageGid()},
 	}
 }

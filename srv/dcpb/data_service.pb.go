@@ -103,11 +103,13 @@ type DataAttr struct {
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
 	Trash         uint64                 `protobuf:"varint,60,opt,name=trash,proto3" json:"trash,omitempty"` // a directory's own
 	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
-	Quotas        []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"` // as file.Attr.Quotas
-	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`        // a file.Layout
-	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`              // has access control lists
-	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`        // has extended attributes
-	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`     // a directory's own
+	Quotas        []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"`              // as file.Attr.Quotas
+	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`                     // a file.Layout
+	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`                           // has access control lists
+	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`                     // has extended attributes
+	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`                  // a directory's own
+	ImageUid      uint32                 `protobuf:"varint,80,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // file.ImageOwner
+	ImageGid      uint32                 `protobuf:"varint,81,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,6 +289,20 @@ func (x *DataAttr) GetSettings() *DataSettings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *DataAttr) GetImageUid() uint32 {
+	if x != nil {
+		return x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataAttr) GetImageGid() uint32 {
+	if x != nil {
+		return x.ImageGid
+	}
+	return 0
 }
 
 type DataAttrReply struct {
@@ -3669,8 +3685,10 @@ type DataMakeRequest struct {
 	FullMode      *uint32   `protobuf:"varint,11,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"` // mode without the umask, for directories with a default access control list
 	Nameless      bool      `protobuf:"varint,12,opt,name=nameless,proto3" json:"nameless,omitempty"`
 	Linkable      bool      `protobuf:"varint,13,opt,name=linkable,proto3" json:"linkable,omitempty"`
-	Claim         uint32    `protobuf:"varint,14,opt,name=claim,proto3" json:"claim,omitempty"` // the bits of file.Claim that the caller wants on the file, if it is new
-	Fill          *DataFill `protobuf:"bytes,15,opt,name=fill,proto3" json:"fill,omitempty"`    // format 0.13
+	Claim         uint32    `protobuf:"varint,14,opt,name=claim,proto3" json:"claim,omitempty"`                       // the bits of file.Claim that the caller wants on the file, if it is new
+	Fill          *DataFill `protobuf:"bytes,15,opt,name=fill,proto3" json:"fill,omitempty"`                          // format 0.13
+	ImageUid      uint32    `protobuf:"varint,16,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: file.ImageOwner
+	ImageGid      uint32    `protobuf:"varint,17,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3808,6 +3826,20 @@ func (x *DataMakeRequest) GetFill() *DataFill {
 		return x.Fill
 	}
 	return nil
+}
+
+func (x *DataMakeRequest) GetImageUid() uint32 {
+	if x != nil {
+		return x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataMakeRequest) GetImageGid() uint32 {
+	if x != nil {
+		return x.ImageGid
+	}
+	return 0
 }
 
 // DataFill is file.Fill.
@@ -4229,6 +4261,8 @@ type DataSetAttrRequest struct {
 	TimesNow      bool                   `protobuf:"varint,9,opt,name=times_now,json=timesNow,proto3" json:"times_now,omitempty"`
 	Open          bool                   `protobuf:"varint,10,opt,name=open,proto3" json:"open,omitempty"`
 	Now           int64                  `protobuf:"fixed64,11,opt,name=now,proto3" json:"now,omitempty"`
+	ImageUid      *uint32                `protobuf:"varint,12,opt,name=image_uid,json=imageUid,proto3,oneof" json:"image_uid,omitempty"` // format 0.13: file.ImageOwner
+	ImageGid      *uint32                `protobuf:"varint,13,opt,name=image_gid,json=imageGid,proto3,oneof" json:"image_gid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4336,6 +4370,20 @@ func (x *DataSetAttrRequest) GetOpen() bool {
 func (x *DataSetAttrRequest) GetNow() int64 {
 	if x != nil {
 		return x.Now
+	}
+	return 0
+}
+
+func (x *DataSetAttrRequest) GetImageUid() uint32 {
+	if x != nil && x.ImageUid != nil {
+		return *x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataSetAttrRequest) GetImageGid() uint32 {
+	if x != nil && x.ImageGid != nil {
+		return *x.ImageGid
 	}
 	return 0
 }
@@ -8179,7 +8227,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xf6\x03\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xb0\x04\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -8202,7 +8250,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06layout\x18( \x01(\rR\x06layout\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
-	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\"\xa1\x02\n" +
+	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\x12\x1b\n" +
+	"\timage_uid\x18P \x01(\rR\bimageUid\x12\x1b\n" +
+	"\timage_gid\x18Q \x01(\rR\bimageGid\"\xa1\x02\n" +
 	"\rDataAttrReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x16\n" +
@@ -8458,7 +8508,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05below\x18\x03 \x01(\fR\x05below\"7\n" +
 	"\rDataPathReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x04R\x04from\"\xa9\x03\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\"\xe3\x03\n" +
 	"\x0fDataMakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -8475,7 +8525,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\bnameless\x18\f \x01(\bR\bnameless\x12\x1a\n" +
 	"\blinkable\x18\r \x01(\bR\blinkable\x12\x14\n" +
 	"\x05claim\x18\x0e \x01(\rR\x05claim\x12#\n" +
-	"\x04fill\x18\x0f \x01(\v2\x0f.dc.v1.DataFillR\x04fillB\f\n" +
+	"\x04fill\x18\x0f \x01(\v2\x0f.dc.v1.DataFillR\x04fill\x12\x1b\n" +
+	"\timage_uid\x18\x10 \x01(\rR\bimageUid\x12\x1b\n" +
+	"\timage_gid\x18\x11 \x01(\rR\bimageGidB\f\n" +
 	"\n" +
 	"_full_mode\"t\n" +
 	"\bDataFill\x12\x12\n" +
@@ -8513,7 +8565,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\bnew_name\x18\x05 \x01(\fR\anewName\x12\x14\n" +
 	"\x05flags\x18\x06 \x01(\rR\x05flags\x12\x10\n" +
 	"\x03now\x18\a \x01(\x10R\x03now\x12,\n" +
-	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xdc\x02\n" +
+	"\adiscard\x18< \x01(\v2\x12.dc.v1.DataDiscardR\adiscard\"\xbc\x03\n" +
 	"\x12DataSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x17\n" +
@@ -8526,13 +8578,19 @@ const file_data_service_proto_rawDesc = "" +
 	"\ttimes_now\x18\t \x01(\bR\btimesNow\x12\x12\n" +
 	"\x04open\x18\n" +
 	" \x01(\bR\x04open\x12\x10\n" +
-	"\x03now\x18\v \x01(\x10R\x03nowB\a\n" +
+	"\x03now\x18\v \x01(\x10R\x03now\x12 \n" +
+	"\timage_uid\x18\f \x01(\rH\x06R\bimageUid\x88\x01\x01\x12 \n" +
+	"\timage_gid\x18\r \x01(\rH\aR\bimageGid\x88\x01\x01B\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\a\n" +
 	"\x05_sizeB\b\n" +
 	"\x06_atimeB\b\n" +
-	"\x06_mtime\"N\n" +
+	"\x06_mtimeB\f\n" +
+	"\n" +
+	"_image_uidB\f\n" +
+	"\n" +
+	"_image_gid\"N\n" +
 	"\fDataLocation\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +

@@ -1767,12 +1767,14 @@ type DataMake struct {
 	Exclusive bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	// Version 2 from here. full_mode is the mode without the umask, which counts instead where the directory has a default access control list.
 	FullMode      *uint32   `protobuf:"varint,7,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"`
-	Nameless      bool      `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"`  // O_TMPFILE: no entry; name is empty
-	Linkable      bool      `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`  // a nameless file that may be given a name
-	Slot          *uint32   `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`   // version 5: of the new inode; default: its directory's
-	Whiteout      bool      `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: a character device 0:0, which any user may make
-	Seq           uint64    `protobuf:"varint,12,opt,name=seq,proto3" json:"seq,omitempty"`           // only in a batch: the reserved sequence number of the new inode
-	Fill          *DataFill `protobuf:"bytes,13,opt,name=fill,proto3" json:"fill,omitempty"`          // format 0.13: what a new regular file has from the start
+	Nameless      bool      `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"`                  // O_TMPFILE: no entry; name is empty
+	Linkable      bool      `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`                  // a nameless file that may be given a name
+	Slot          *uint32   `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`                   // version 5: of the new inode; default: its directory's
+	Whiteout      bool      `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"`                 // format 0.12: a character device 0:0, which any user may make
+	Seq           uint64    `protobuf:"varint,12,opt,name=seq,proto3" json:"seq,omitempty"`                           // only in a batch: the reserved sequence number of the new inode
+	Fill          *DataFill `protobuf:"bytes,13,opt,name=fill,proto3" json:"fill,omitempty"`                          // format 0.13: what a new regular file has from the start
+	ImageUid      uint32    `protobuf:"varint,14,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: as in DataInode
+	ImageGid      uint32    `protobuf:"varint,15,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1896,6 +1898,20 @@ func (x *DataMake) GetFill() *DataFill {
 		return x.Fill
 	}
 	return nil
+}
+
+func (x *DataMake) GetImageUid() uint32 {
+	if x != nil {
+		return x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataMake) GetImageGid() uint32 {
+	if x != nil {
+		return x.ImageGid
+	}
+	return 0
 }
 
 // DataFill is file.Fill.
@@ -2606,6 +2622,8 @@ type DataSetAttr struct {
 	Mtime         *int64                 `protobuf:"fixed64,7,opt,name=mtime,proto3,oneof" json:"mtime,omitempty"`
 	TimesNow      bool                   `protobuf:"varint,8,opt,name=times_now,json=timesNow,proto3" json:"times_now,omitempty"`
 	Open          bool                   `protobuf:"varint,9,opt,name=open,proto3" json:"open,omitempty"`
+	ImageUid      *uint32                `protobuf:"varint,10,opt,name=image_uid,json=imageUid,proto3,oneof" json:"image_uid,omitempty"` // format 0.13: as in DataInode
+	ImageGid      *uint32                `protobuf:"varint,11,opt,name=image_gid,json=imageGid,proto3,oneof" json:"image_gid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2701,6 +2719,20 @@ func (x *DataSetAttr) GetOpen() bool {
 		return x.Open
 	}
 	return false
+}
+
+func (x *DataSetAttr) GetImageUid() uint32 {
+	if x != nil && x.ImageUid != nil {
+		return *x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataSetAttr) GetImageGid() uint32 {
+	if x != nil && x.ImageGid != nil {
+		return *x.ImageGid
+	}
+	return 0
 }
 
 type DataLocation struct {
@@ -5380,6 +5412,8 @@ type DataInode struct {
 	QuotaReleased     int64             `protobuf:"varint,72,opt,name=quota_released,json=quotaReleased,proto3" json:"quota_released,omitempty"`            // bytes that stopped counting when it lost its last name
 	QuotaBytesLocked  bool              `protobuf:"varint,73,opt,name=quota_bytes_locked,json=quotaBytesLocked,proto3" json:"quota_bytes_locked,omitempty"` // root has set the limit
 	QuotaFilesLocked  bool              `protobuf:"varint,74,opt,name=quota_files_locked,json=quotaFilesLocked,proto3" json:"quota_files_locked,omitempty"`
+	ImageUid          uint32            `protobuf:"varint,80,opt,name=image_uid,json=imageUid,proto3" json:"image_uid,omitempty"` // format 0.13: file.ImageOwner
+	ImageGid          uint32            `protobuf:"varint,81,opt,name=image_gid,json=imageGid,proto3" json:"image_gid,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -5699,6 +5733,20 @@ func (x *DataInode) GetQuotaFilesLocked() bool {
 		return x.QuotaFilesLocked
 	}
 	return false
+}
+
+func (x *DataInode) GetImageUid() uint32 {
+	if x != nil {
+		return x.ImageUid
+	}
+	return 0
+}
+
+func (x *DataInode) GetImageGid() uint32 {
+	if x != nil {
+		return x.ImageGid
+	}
+	return 0
 }
 
 type DataDentry struct {
@@ -6491,7 +6539,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x1f\n" +
 	"\vtrash_entry\x18< \x01(\x04R\n" +
-	"trashEntry\"\xf9\x02\n" +
+	"trashEntry\"\xb3\x03\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -6506,7 +6554,9 @@ const file_data_proto_rawDesc = "" +
 	" \x01(\rH\x01R\x04slot\x88\x01\x01\x12\x1a\n" +
 	"\bwhiteout\x18\v \x01(\bR\bwhiteout\x12\x10\n" +
 	"\x03seq\x18\f \x01(\x04R\x03seq\x12+\n" +
-	"\x04fill\x18\r \x01(\v2\x17.dc.command.v1.DataFillR\x04fillB\f\n" +
+	"\x04fill\x18\r \x01(\v2\x17.dc.command.v1.DataFillR\x04fill\x12\x1b\n" +
+	"\timage_uid\x18\x0e \x01(\rR\bimageUid\x12\x1b\n" +
+	"\timage_gid\x18\x0f \x01(\rR\bimageGidB\f\n" +
 	"\n" +
 	"_full_modeB\a\n" +
 	"\x05_slot\"t\n" +
@@ -6566,7 +6616,7 @@ const file_data_proto_rawDesc = "" +
 	"new_parent\x18\x03 \x01(\x04R\tnewParent\x12\x19\n" +
 	"\bnew_name\x18\x04 \x01(\fR\anewName\x12\x14\n" +
 	"\x05flags\x18\x05 \x01(\rR\x05flags\x12\x1a\n" +
-	"\bwhiteout\x18\x06 \x01(\bR\bwhiteout\"\x9c\x02\n" +
+	"\bwhiteout\x18\x06 \x01(\bR\bwhiteout\"\xfc\x02\n" +
 	"\vDataSetAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x17\n" +
 	"\x04mode\x18\x02 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +
@@ -6576,13 +6626,20 @@ const file_data_proto_rawDesc = "" +
 	"\x05atime\x18\x06 \x01(\x10H\x04R\x05atime\x88\x01\x01\x12\x19\n" +
 	"\x05mtime\x18\a \x01(\x10H\x05R\x05mtime\x88\x01\x01\x12\x1b\n" +
 	"\ttimes_now\x18\b \x01(\bR\btimesNow\x12\x12\n" +
-	"\x04open\x18\t \x01(\bR\x04openB\a\n" +
+	"\x04open\x18\t \x01(\bR\x04open\x12 \n" +
+	"\timage_uid\x18\n" +
+	" \x01(\rH\x06R\bimageUid\x88\x01\x01\x12 \n" +
+	"\timage_gid\x18\v \x01(\rH\aR\bimageGid\x88\x01\x01B\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\a\n" +
 	"\x05_sizeB\b\n" +
 	"\x06_atimeB\b\n" +
-	"\x06_mtime\"N\n" +
+	"\x06_mtimeB\f\n" +
+	"\n" +
+	"_image_uidB\f\n" +
+	"\n" +
+	"_image_gid\"N\n" +
 	"\fDataLocation\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
@@ -6822,7 +6879,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
 	"\afailure\x18\x1e \x01(\tR\afailure\x12\x16\n" +
-	"\x06groups\x18\x1f \x01(\rR\x06groups\"\x8f\n" +
+	"\x06groups\x18\x1f \x01(\rR\x06groups\"\xc9\n" +
 	"\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -6877,7 +6934,9 @@ const file_data_proto_rawDesc = "" +
 	"recounting\x12%\n" +
 	"\x0equota_released\x18H \x01(\x03R\rquotaReleased\x12,\n" +
 	"\x12quota_bytes_locked\x18I \x01(\bR\x10quotaBytesLocked\x12,\n" +
-	"\x12quota_files_locked\x18J \x01(\bR\x10quotaFilesLockedB\t\n" +
+	"\x12quota_files_locked\x18J \x01(\bR\x10quotaFilesLocked\x12\x1b\n" +
+	"\timage_uid\x18P \x01(\rR\bimageUid\x12\x1b\n" +
+	"\timage_gid\x18Q \x01(\rR\bimageGidB\t\n" +
 	"\a_cloner\"\x99\x01\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +

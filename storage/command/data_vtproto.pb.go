@@ -1930,6 +1930,16 @@ func (m *DataMake) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.ImageGid != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ImageGid))
+		i--
+		dAtA[i] = 0x78
+	}
+	if m.ImageUid != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ImageUid))
+		i--
+		dAtA[i] = 0x70
+	}
 	if m.Fill != nil {
 		size, err := m.Fill.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -2656,6 +2666,16 @@ func (m *DataSetAttr) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.ImageGid != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.ImageGid))
+		i--
+		dAtA[i] = 0x58
+	}
+	if m.ImageUid != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.ImageUid))
+		i--
+		dAtA[i] = 0x50
 	}
 	if m.Open {
 		i--
@@ -5231,6 +5251,20 @@ func (m *DataInode) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.ImageGid != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ImageGid))
+		i--
+		dAtA[i] = 0x5
+		i--
+		dAtA[i] = 0x88
+	}
+	if m.ImageUid != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ImageUid))
+		i--
+		dAtA[i] = 0x5
+		i--
+		dAtA[i] = 0x80
+	}
 	if m.QuotaFilesLocked {
 		i--
 		if m.QuotaFilesLocked {
@@ -7097,6 +7131,12 @@ func (m *DataMake) SizeVT() (n int) {
 		l = m.Fill.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.ImageUid != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.ImageUid))
+	}
+	if m.ImageGid != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.ImageGid))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -7368,6 +7408,12 @@ func (m *DataSetAttr) SizeVT() (n int) {
 	}
 	if m.Open {
 		n += 2
+	}
+	if m.ImageUid != nil {
+		n += 1 + protohelpers.SizeOfVarint(uint64(*m.ImageUid))
+	}
+	if m.ImageGid != nil {
+		n += 1 + protohelpers.SizeOfVarint(uint64(*m.ImageGid))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -8483,6 +8529,12 @@ func (m *DataInode) SizeVT() (n int) {
 	}
 	if m.QuotaFilesLocked {
 		n += 3
+	}
+	if m.ImageUid != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.ImageUid))
+	}
+	if m.ImageGid != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.ImageGid))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -12536,6 +12588,44 @@ func (m *DataMake) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 14:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageUid", wireType)
+			}
+			m.ImageUid = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ImageUid |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 15:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageGid", wireType)
+			}
+			m.ImageGid = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ImageGid |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -14182,6 +14272,46 @@ func (m *DataSetAttr) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Open = bool(v != 0)
+		case 10:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageUid", wireType)
+			}
+			var v uint32
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.ImageUid = &v
+		case 11:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageGid", wireType)
+			}
+			var v uint32
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.ImageGid = &v
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -21432,6 +21562,44 @@ func (m *DataInode) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.QuotaFilesLocked = bool(v != 0)
+		case 80:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageUid", wireType)
+			}
+			m.ImageUid = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ImageUid |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 81:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ImageGid", wireType)
+			}
+			m.ImageGid = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ImageGid |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -96,6 +96,7 @@ func (c *Cache) Make(ctx context.Context, m file.Make) (a file.Attr, existed boo
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target,
 		Exclusive: m.Exclusive, FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable,
 		Whiteout: m.Mode&file.TypeMask == file.CharDev && m.Rdev == 0, Fill: data.FillCommand(m.Fill),
+		ImageUid: m.Image.UID, ImageGid: m.Image.GID,
 	}}
 	if answered, err := c.change(ctx, e); answered {
 		return attrOf(e.Result.GetInode()), e.Result.GetExisted(), err
@@ -147,7 +148,7 @@ func (c *Cache) SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file
 	e := newEntry(ino)
 	e.change.Op = &command.DataCommand_SetAttr{SetAttr: &command.DataSetAttr{
 		Ino: uint64(ino), Mode: a.Mode, Uid: a.UID, Gid: a.GID, Size: a.Size, Atime: a.Atime, Mtime: a.Mtime,
-		TimesNow: a.Now, Open: a.Open,
+		TimesNow: a.Now, Open: a.Open, ImageUid: a.ImageUID, ImageGid: a.ImageGID,
 	}}
 	if answered, err := c.change(ctx, e); answered {
 		return attrOf(e.Result.GetInode()), err

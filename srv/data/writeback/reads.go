@@ -237,6 +237,7 @@ func attrOf(in *command.DataInode) file.Attr {
 		Allocated: in.Allocated, Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime,
 		Trash: file.Ino(in.Trash), IsTrash: data.IsTrash(in), Quotas: file.NewQuotas(data.QuotasOf(in)),
 		Parent: file.Ino(in.Parent), Version: in.Version, ACL: data.HasACL(in), Xattrs: in.XattrBytes > 0,
+		Image:    file.ImageOwner{UID: in.ImageUid, GID: in.ImageGid},
 		Settings: data.SettingsOf(in),
 	}
 }

@@ -92,7 +92,13 @@ type Attr struct {
 	Trash    Ino      // a directory's own .dc/trash, or 0
 	IsTrash  bool
 	Quotas   Quotas // that limit a file's growth or a directory's entries
+
+	Image ImageOwner
 }
+
+// An ImageOwner is the user and group that a file has for the images that its real owner runs. It grants nothing. Each
+// field is an id of the image plus 1, or 0 for that of the user whom a task starts as. Setting one needs format 0.13.
+type ImageOwner struct{ UID, GID uint32 }
 
 // IsDir tells a directory.
 func (a *Attr) IsDir() bool { return a.Mode&TypeMask == Dir }
@@ -117,6 +123,8 @@ type Make struct {
 	Claim Claim
 	// Fill is what a new regular file has from the start. It needs format 0.13, which the caller must check.
 	Fill *Fill
+	// Image is recorded for the new file.
+	Image ImageOwner
 }
 
 // A Fill is the content of a small file, with an extended attribute if XattrName is set. A Mtime of 0 is the present.
@@ -136,6 +144,8 @@ type SetAttr struct {
 	Now bool
 	// Open says that the caller holds the file open for writing, so a truncate needs no permission.
 	Open bool
+	// ImageUID and ImageGID replace the fields of the file's ImageOwner.
+	ImageUID, ImageGID *uint32
 }
 
 // A BlockID names an immutable block for ever: the node that wrote it, how often that node's store had been opened by

@@ -33,6 +33,7 @@ func (o *operation) setAttr(c *command.DataSetAttr) (*command.DataResult, error)
 		in.Mode = in.Mode&file.TypeMask | mode
 		chmodACL(in)
 	}
+	dropImageSetID(in)
 	if c.Atime != nil {
 		in.Atime = *c.Atime
 	}
@@ -51,7 +52,7 @@ func (o *operation) setAttr(c *command.DataSetAttr) (*command.DataResult, error)
 }
 
 func (o *operation) maySetAttr(op string, in *command.DataInode, c *command.DataSetAttr) error {
-	if c.Mode != nil {
+	if c.Mode != nil || c.ImageUid != nil || c.ImageGid != nil {
 		if err := needOwner(op, in, o.who); err != nil {
 			return err
 		}
@@ -87,7 +88,7 @@ func (o *operation) maySetAttr(op string, in *command.DataInode, c *command.Data
 }
 
 func (o *operation) setOwner(in *command.DataInode, c *command.DataSetAttr) {
-	if c.Uid == nil && c.Gid == nil {
+	if !setImageOwner(in, c) && c.Uid == nil && c.Gid == nil {
 		return
 	}
 	if c.Uid != nil {

@@ -129,6 +129,7 @@ func (x *cloner) newCopy(from, dir *command.DataInode, name []byte) *command.Dat
 		Name: name, Mode: from.Mode, Rdev: from.Rdev, Target: from.Target, Slot: new(uint32(inoOf(from).Slot())),
 	})
 	to.Mode, to.Uid, to.Gid, to.Acl, to.DefaultAcl = from.Mode, from.Uid, from.Gid, from.Acl, from.DefaultAcl
+	to.ImageUid, to.ImageGid = from.ImageUid, from.ImageGid
 	to.Size, to.Atime, to.Mtime = from.Size, from.Atime, from.Mtime
 	if x.who.GetUid() != 0 {
 		giveTo(to, x.who)

@@ -288,6 +288,6 @@ func Bare(in *command.DataInode) *command.DataInode {
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
 		Trash: in.Trash, TrashAgeNs: in.TrashAgeNs,
 		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
-		Quotas: in.Quotas,
+		Quotas: in.Quotas, ImageUid: in.ImageUid, ImageGid: in.ImageGid,
 	}
 }

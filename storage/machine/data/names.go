@@ -78,11 +78,12 @@ func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *comma
 		Ino: uint64(ino), Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
 		Uid: o.who.GetUid(), Gid: o.who.GetGid(), Rdev: c.Rdev, Target: c.Target, Size: int64(len(c.Target)),
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
-		Delegation: o.under,
+		Delegation: o.under, ImageUid: c.ImageUid, ImageGid: c.ImageGid,
 	}
 	in.Layout = layoutBelow(dir)
 	inheritACL(in, dir, c)
 	inherit(in, dir, o.who, o.version)
+	dropImageSetID(in)
 	return in
 }
 

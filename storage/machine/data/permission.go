@@ -94,7 +94,7 @@ func inherit(in, dir *command.DataInode, c *command.DataCaller, version uint32) 
 	if !isDir(in) && version >= 2 && in.Mode&(modeSetGID|groupExec) == modeSetGID|groupExec && c.GetUid() != 0 && !inGroup(c, dir.Gid) {
 		in.Mode &^= modeSetGID // or making files there would lend the directory's group
 	}
-	in.Gid = dir.Gid
+	in.Gid, in.ImageGid = dir.Gid, dir.ImageGid
 	if in.Mode&file.TypeMask == file.Dir {
 		in.Mode |= modeSetGID
 	}
