@@ -31,9 +31,11 @@ type dispatch struct {
 
 var _ fuse.RawFileSystem = (*dispatch)(nil)
 
+func isSynthetic(id uint64) bool { return id == synth.RootID || id&synth.IDBit != 0 }
+
 // of is the server of a node id.
 func (d *dispatch) of(id uint64) fuse.RawFileSystem {
-	if d.data == nil || id == synth.RootID || id&synth.IDBit != 0 {
+	if d.data == nil || isSynthetic(id) {
 		return d.synth
 	}
 	if data, ok := d.data.(controlFinder); ok {

@@ -88,8 +88,10 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if task != nil && g.Adopted {
 		tree = &deadHandles{RawFileSystem: tree, dispatch: d, below: m.firstHandle, used: task.LoseDescriptor}
 	}
-	if tree = withDropNames(tree, d.data); g.RootID != 0 {
-		tree = &idMap{tree, g.RootID}
+	if tree = withDropNames(tree, d.data); g.HasRange() {
+		tree = &idMap{tree, rangeIDs{g}}
+	} else if g.RootID != 0 {
+		tree = &idMap{tree, swappedRoot(g.RootID)}
 	}
 	options := mountOptions(m.cfg, m.log)
 	t := &ties{tie: tie, task: task, held: map[uint64]bool{}}
@@ -102,7 +104,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	c.rootID = g.RootID
+	if !g.HasRange() {
+		c.rootID = g.RootID
+	}
 	s := &Served{
 		mounted: m, service: &service{dispatch: d, door: door, connection: c}, timers: timers, leave: leave,
 		state: state, tracer: traced, ties: t, unlist: m.views.add(d, traced), task: task,

@@ -17,7 +17,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
 	if f.pages.is(in.Pid) {
 		a, st := f.statDropped(cancel, &in.InHeader, ino)
-		fillAttr(&out.Attr, &a)
+		f.fillAttr(&out.Attr, &a)
 		return st
 	}
 	if keeps {
@@ -25,7 +25,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 		f.checkAbsent(cancel, &in.InHeader)
 		f.kernel.Enter(ino)
 	} else if a, known := f.recent.take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
-		fillAttr(&out.Attr, &a)
+		f.fillAttr(&out.Attr, &a)
 		return fuse.OK
 	}
 	a, st := f.stat(cancel, in)
@@ -37,7 +37,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if keeps && a.IsDir() {
 		a.Mtime = f.kernel.CheckListing(a)
 	}
-	fillAttr(&out.Attr, &a)
+	f.fillAttr(&out.Attr, &a)
 	switch {
 	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
 		still := f.stillAt(a)
@@ -115,7 +115,7 @@ func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a 
 
 // SetAttr implements fuse.RawFileSystem. What was written before is published before, so that it cannot undo a new size or time.
 func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	set := setAttrOf(in)
+	set := chownInImage(f.door.Guest(), setAttrOf(in))
 	if fh, ok := in.GetFh(); ok {
 		switch h, st := f.opened(&in.InHeader, in.NodeId, fh); {
 		case h != nil:
@@ -160,7 +160,8 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same
-	} else if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
+	} else if n != nil && (set.Size != nil || set.Mtime != nil || set.Mode != nil ||
+		in.Valid&(fuse.FATTR_UID|fuse.FATTR_GID) != 0) {
 		a, err = n.setAttr(ctx, set)
 	} else {
 		a, err = f.cfg.Service.SetAttr(ctx, ino, set)
@@ -185,7 +186,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		a = f.changed(ctx, a)
 	}
 	*out = fuse.AttrOut{}
-	fillAttr(&out.Attr, &a)
+	f.fillAttr(&out.Attr, &a)
 	return fuse.OK
 }
 

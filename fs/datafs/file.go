@@ -161,7 +161,7 @@ func (f *FS) makeOpen(
 ) (_ *opener, a file.Attr, existed bool, _ error) {
 	mode := file.Regular | in.Mode&0o7777
 	m.Dir, m.Mode, m.FullMode = file.Ino(in.NodeId), mode&^(in.Umask&0o777), &mode
-	m.Open, m.Claim = true, f.claimsToMake(in.Flags)
+	m.Open, m.Claim, m.Image = true, f.claimsToMake(in.Flags), imageOwnerOf(f.door.Guest(), in.Owner)
 	want := file.Access{Ino: m.Dir, Name: cmp.Or(m.Name, "."), Want: file.Rights(access(in.Flags))}
 	by, err := f.newOpener(ctx, &in.InHeader, want)
 	if err != nil {
@@ -290,7 +290,7 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
 		return f.status(ctx, err)
 	}
-	fillEntry(&out.EntryOut, f.changed(ctx, a))
+	f.fillEntry(&out.EntryOut, f.changed(ctx, a))
 	return fuse.OK
 }
 
@@ -307,7 +307,7 @@ func (f *FS) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.Create
 	}
 	f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
 	f.lostName(a.Ino)
-	fillEntry(&out.EntryOut, a)
+	f.fillEntry(&out.EntryOut, a)
 	return fuse.OK
 }
 

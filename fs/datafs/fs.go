@@ -350,7 +350,7 @@ func (f *FS) saw(a file.Attr) file.Attr {
 	return a
 }
 
-func fillAttr(out *fuse.Attr, a *file.Attr) {
+func (f *FS) fillAttr(out *fuse.Attr, a *file.Attr) {
 	*out = fuse.Attr{
 		Ino: uint64(a.Ino), Size: uint64(a.Size), Blocks: uint64(a.Allocated+511) / 512, Mode: a.Mode, Nlink: a.Nlink,
 		Owner: fuse.Owner{Uid: a.UID, Gid: a.GID}, Rdev: a.Rdev, Blksize: blockBytes,
@@ -361,10 +361,11 @@ func fillAttr(out *fuse.Attr, a *file.Attr) {
 	out.Atime, out.Atimensec = splitTime(a.Atime)
 	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
 	out.Ctime, out.Ctimensec = splitTime(a.Ctime)
+	showImageOwner(f.door.Guest(), out, a)
 }
 
 // fillEntry answers a request that found or made a. It promises nothing: the times to live are 0.
-func fillEntry(out *fuse.EntryOut, a file.Attr) {
+func (f *FS) fillEntry(out *fuse.EntryOut, a file.Attr) {
 	*out = fuse.EntryOut{NodeId: uint64(a.Ino), Generation: 1}
-	fillAttr(&out.Attr, &a)
+	f.fillAttr(&out.Attr, &a)
 }

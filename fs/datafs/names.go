@@ -51,7 +51,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 			return f.status(ctx, err)
 		}
 	}
-	fillEntry(out, a)
+	f.fillEntry(out, a)
 	if keeps {
 		ofName, ofAttr := f.kernel.PromiseName(h.Pid, file.Ino(h.NodeId), name, a, f.stillAt(a))
 		out.SetEntryTimeout(ofName)
@@ -88,7 +88,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
+	m.Dir, m.Exclusive, m.Image = file.Ino(h.NodeId), true, imageOwnerOf(f.door.Guest(), h.Owner)
 	ctx, change := f.kernel.ChangeName(ctx, m.Dir, m.Name)
 	defer change.End(&st)
 	a, _, err := f.makeInQuota(ctx, m)
@@ -97,7 +97,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	}
 	a = f.saw(a)
 	f.kernel.Told(h.Pid, a)
-	fillEntry(out, a)
+	f.fillEntry(out, a)
 	return fuse.OK
 }
 
@@ -129,7 +129,7 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 		n.nameless = false
 		n.mu.Unlock()
 	}
-	fillEntry(out, f.changed(ctx, a))
+	f.fillEntry(out, f.changed(ctx, a))
 	return fuse.OK
 }
 

@@ -182,7 +182,7 @@ func (f *FS) LookupDropped(
 		return fuse.ENOENT, answered
 	}
 	a, st := f.statDropped(cancel, h, file.Ino(ino))
-	fillEntry(out, a)
+	f.fillEntry(out, a)
 	return st, true
 }
 

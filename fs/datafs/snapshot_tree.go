@@ -123,7 +123,7 @@ func (s *snapshotFS) enter(e snapshotEntry, parent file.Ino, out *fuse.EntryOut)
 		n.lookups += known.lookups
 	}
 	s.nodes[id] = n
-	fillEntry(out, a)
+	s.fs.fillEntry(out, a)
 	out.NodeId = id
 	out.SetAttrTimeout(snapshotTTL)
 }
@@ -179,7 +179,7 @@ func (s *snapshotFS) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	if n == nil {
 		return staleStatus
 	}
-	fillAttr(&out.Attr, &n.attr)
+	s.fs.fillAttr(&out.Attr, &n.attr)
 	out.SetTimeout(snapshotTTL)
 	return fuse.OK
 }

@@ -31,7 +31,7 @@ func (f *FS) lookupTrash(
 		return f.status(ctx, err), err != nil
 	}
 	if a, err = f.cfg.Service.Stat(ctx, a.Trash, 0); err == nil {
-		fillEntry(out, a)
+		f.fillEntry(out, a)
 	}
 	return f.status(ctx, err), true
 }

@@ -67,8 +67,13 @@ func ByPath(ctx context.Context) context.Context {
 	uid, _ := status.fileID("Uid")
 	gid, known := status.fileID("Gid")
 	capabilities, err := strconv.ParseUint(string(status.line("CapEff")), 16, 64)
-	if !known || uid != p.UID || err != nil || capabilities&overriding != 0 {
+	inImage := v.door.guest.InRange(uid)
+	if !known || uid != p.UID && !inImage || err != nil || capabilities&overriding != 0 {
 		return ctx
+	}
+	if inImage { // no user of an image has more than the task has in /dc
+		p.ByPath, p.KernelGroups = true, append([]uint32{p.GID}, p.Groups...)
+		return dc.WithPrincipal(ctx, p)
 	}
 	p.ByPath, p.KernelGroups = true, append([]uint32{gid}, status.groups()...)
 	if g := v.door.guest; g != nil && g.RootID != 0 && slices.Contains(p.KernelGroups, g.RootID) {

@@ -19,13 +19,18 @@ const firstCheck = 50 * time.Millisecond
 
 // checkReady reports when the task passes, and when it has failed often enough.
 func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
-	ready := false
+	ready, spared, excused := false, time.Now().Add(c.Grace), 0
 	t.check(ctx, c, func(failures int, err error) {
+		if err == nil {
+			spared, excused = time.Time{}, 0
+		} else if time.Now().Before(spared) {
+			excused = failures
+		}
 		switch {
 		case err == nil && !ready:
 			ready = true
 			t.tellRunning(true, t.process.Note())
-		case failures == c.Failures:
+		case failures-excused == c.Failures:
 			ready = false
 			t.tellRunning(false, fmt.Sprintf("not ready: %.300v", err))
 		}

@@ -258,14 +258,15 @@ func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
 // begun reports the start, and begins what goes on while the task runs.
 func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) {
 	spec := t.process.Task().Spec
-	if !adopted || !spec.Health.Wanted() { // else it stays as ready as it was, until checks say otherwise
-		t.tellRunning(spec.Kind.Endless() && !spec.Health.Wanted(), t.process.Note())
+	health := spec.HealthWith(t.process.Task().ImageHealth)
+	if !adopted || !health.Wanted() { // else it stays as ready as it was, until checks say otherwise
+		t.tellRunning(spec.Kind.Endless() && !health.Wanted(), t.process.Note())
 	}
 	t.mu.Lock()
 	t.urgent = spec.Kind.Endless() && len(spec.ServicePorts()) > 0 || spec.Preemptible
 	t.mu.Unlock()
-	if spec.Health.Wanted() {
-		checks.Go(func() { t.checkReady(ctx, &spec.Health) })
+	if health.Wanted() {
+		checks.Go(func() { t.checkReady(ctx, health) })
 	}
 	if spec.Live.Wanted() {
 		checks.Go(func() { t.checkAlive(ctx, &spec.Live) })

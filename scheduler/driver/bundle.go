@@ -8,17 +8,15 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 
 	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/pathname"
-	"missingos/srv/dc/work"
 )
 
 // imageName returns the clean path of an image in data. The task's rights were worked out for that path, so it refuses
@@ -40,6 +38,9 @@ func imageName(data fs.FS, image string) (string, error) {
 // bundle unpacks the task's image and writes what the runtime is to make of it.
 func (p *Process) bundle(ctx context.Context) error {
 	d, t := p.driver, p.Task()
+	if err := p.takeRange(); err != nil {
+		return err
+	}
 	data := d.cfg.Data(ctx, t.Owner)
 	name, err := t.imagePath(data)
 	if err != nil {
@@ -77,55 +78,23 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	config.Mounts = append(config.Mounts, volumes...)
+	config.Mounts = withTmpfs(append(config.Mounts, volumes...), p.tmpfsMounts(img.Root))
+	if t.Format013 {
+		p.Task().ImageHealth, p.Task().ImagePorts = img.Health, exposedPorts(t.Spec, img)
+		p.noteImageVolumes(img, config.Mounts)
+	}
 	return writeJSON(p.path(shim.BundleDir+"/config.json"), config)
 }
 
 func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }
 
-// becomeUser makes the task that of its spec's user or else of the image's User, also in /dc. Only root may
-// act as another user.
-func (p *Process) becomeUser(img *image.Image) error {
-	named := p.Task().Spec.User
-	if named == "" && img.Config.User == "" || named != "" && !p.Task().ByRoot {
-		return nil
-	}
-	u, err := img.User()
-	if named != "" {
-		u, err = lookUpUser(img, named)
-	}
-	switch {
-	case !p.Task().ByRoot && (err != nil || u.UID != p.UID || u.GID != p.GID):
-		p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: only a job that root submits may",
-			img.Config.User))
-		return nil
-	case !p.Task().ByRoot:
-		return nil
-	case err != nil:
-		return err
-	}
-	t := *p.Task()
-	t.Owner = &work.Owner{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
-	p.record.Task, p.UID, p.GID, p.Groups, p.Account = &t, u.UID, u.GID, u.Groups, nil
-	if u.Name != "" {
-		p.Account = map[string]string{"USER": u.Name, "LOGNAME": u.Name}
-	}
-	if u.Home != "" {
-		img.Config.Env = slices.Insert(img.Config.Env, 0, "HOME="+u.Home) // the image's own HOME comes later, and wins
-	}
-	return nil
-}
-
 // container confines as the built-in sandbox does. Its pid, ipc and uts namespaces are the shim's.
 func (p *Process) container(cwd string) *specs.Spec {
-	capabilities := &specs.LinuxCapabilities{}
-	if low := []string{"CAP_NET_BIND_SERVICE"}; p.UID == 0 {
-		capabilities = &specs.LinuxCapabilities{Bounding: low, Effective: low, Permitted: low}
-	}
 	spec := &specs.Spec{
 		Version: "1.0.2", Root: &specs.Root{Path: "rootfs"}, Mounts: p.mounts(),
 		Process: &specs.Process{
-			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd, Capabilities: capabilities, NoNewPrivileges: true,
+			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd,
+			Capabilities: p.capabilities(), NoNewPrivileges: true,
 		},
 		Linux: &specs.Linux{
 			Namespaces: []specs.LinuxNamespace{{Type: specs.MountNamespace}}, Seccomp: seccomp(),
@@ -138,21 +107,42 @@ func (p *Process) container(cwd string) *specs.Spec {
 	return spec
 }
 
+// capabilities are root's. With a range of ids they hold only for the users of the image and their files.
+func (p *Process) capabilities() *specs.LinuxCapabilities {
+	if p.UID != 0 {
+		return &specs.LinuxCapabilities{}
+	}
+	all := []string{"CAP_NET_BIND_SERVICE"}
+	if p.HasRange() {
+		all = append(all, "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_SETGID",
+			"CAP_SETPCAP", "CAP_SETUID")
+	}
+	return &specs.LinuxCapabilities{Bounding: all, Effective: all, Permitted: all}
+}
+
 // addUserNamespace has the runtime make the task's user namespace. Only the owner of the pid and network namespaces may
 // mount proc and sysfs, so the container gets the sandbox's.
 func (p *Process) addUserNamespace(spec *specs.Spec) {
 	linux := spec.Linux
 	linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
-	for _, m := range shim.IDMappings(p.RootID) {
-		linux.UIDMappings = append(linux.UIDMappings,
-			specs.LinuxIDMapping{ContainerID: uint32(m.ContainerID), HostID: uint32(m.HostID), Size: uint32(m.Size)})
+	uids, gids := shim.IDMappings(p.RootID), shim.IDMappings(p.RootID)
+	if p.HasRange() {
+		uids, gids = shim.RangeMappings(p.RootID, p.UID), shim.RangeMappings(p.RootID, p.GID)
 	}
-	linux.GIDMappings = linux.UIDMappings
+	linux.UIDMappings, linux.GIDMappings = runtimeMappings(uids), runtimeMappings(gids)
 	for i, m := range spec.Mounts {
 		if m.Type == "proc" || m.Type == "sysfs" {
 			spec.Mounts[i].Type, spec.Mounts[i].Source, spec.Mounts[i].Options = "bind", m.Destination, []string{"rbind"}
 		}
 	}
+}
+
+func runtimeMappings(ids []syscall.SysProcIDMap) (all []specs.LinuxIDMapping) {
+	for _, m := range ids {
+		all = append(all,
+			specs.LinuxIDMapping{ContainerID: uint32(m.ContainerID), HostID: uint32(m.HostID), Size: uint32(m.Size)})
+	}
+	return all
 }
 
 func (p *Process) mounts() []specs.Mount {

@@ -9,9 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync/atomic"
-	"syscall"
-
-	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
@@ -38,6 +35,8 @@ func (d *Driver) checkSandbox(t *Task) error {
 		return errors.New("volumes need a sandbox, and the task has none on this node")
 	case t.contained() && t.hasID(dc.ContainedRoot):
 		return fmt.Errorf("the id %d is reserved for the root of contained tasks", dc.ContainedRoot)
+	case t.Format013 && slices.ContainsFunc(append([]uint32{t.Owner.Uid, t.Owner.Gid}, t.Owner.Groups...), dc.IsImageID):
+		return errImageIDs
 	}
 	for _, name := range s.Secrets {
 		if _, ok := t.Secrets[name]; !ok || !filepath.IsLocal(name) {
@@ -109,9 +108,7 @@ func (d *Driver) ContainmentGaps() (gaps []string) {
 	if err := d.checkShim(); err != nil {
 		gaps = append(gaps, err.Error())
 	}
-	ids := shim.IDMappings(dc.ContainedRoot)
-	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
-	if _, err := syscall.ForkExec("", nil, &syscall.ProcAttr{Sys: attr}); err != unix.ENOENT {
+	if err := probeUserNamespace(shim.IDMappings(dc.ContainedRoot)); err != nil {
 		gaps = append(gaps, fmt.Sprintf("root's tasks cannot run, for want of user namespaces (%v); "+
 			"raise the sysctl user.max_user_namespaces, and run the daemon outside any user namespace", err))
 	}

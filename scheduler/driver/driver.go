@@ -84,6 +84,8 @@ type Driver struct {
 	lastDisk    diskCache
 
 	shimMountsVolumes atomic.Bool
+	mapsRanges        atomic.Bool // the kernel and the shim can
+	ranges            idRanges
 
 	mu     sync.Mutex
 	live   map[string]*Process
@@ -121,7 +123,7 @@ func New(cfg Config) (_ *Driver, err error) {
 		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(name, cfg.Cgroup),
 		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
 	}
-	d.ownV1 = detect().v1
+	d.ownV1, d.ranges = detect().v1, idRanges{dir: cfg.Dir, etc: "/etc"}
 	if cfg.Cgroup != "" {
 		d.former.V2 = filepath.Join(detect().v2, cgroupRoot, name)
 	}

@@ -85,7 +85,7 @@ func (p *Process) sendWithPipes(conn *shim.Conn, order shim.Order, more ...int) 
 			ends[0], ends[1] = ends[1], ends[0]
 		}
 		defer unix.Close(ends[1])
-		_ = unix.Fchown(ends[1], int(p.HostID(p.UID)), int(p.HostID(p.GID)))
+		p.GivePipe(ends[1])
 		err = errors.Join(err, unix.SetNonblock(ends[0], true))
 		ours[i], theirs = os.NewFile(uintptr(ends[0]), "exec"), append(theirs, ends[1])
 	}

@@ -40,7 +40,11 @@ func (p *Process) InspectTargets() (targets []inspect.Target) {
 }
 
 func (p *Process) inspectTarget(d debuggee) inspect.Target {
-	return inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.UID)}
+	target := inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.UID)}
+	if p.HasRange() {
+		target.UID = p.RootID
+	}
+	return target
 }
 
 // CoresDir is where the core files of an attempt are kept. Tasks cannot see it, and it is removed with the attempt's

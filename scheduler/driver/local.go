@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
@@ -60,7 +62,11 @@ func (p *Process) prepareLocal(v *work.LocalVolume) (string, error) {
 			return "", err
 		}
 	}
-	err := os.Chown(dir, int(p.HostID(p.UID)), int(p.HostID(p.GID)))
+	var st unix.Stat_t
+	err := unix.Stat(dir, &st)
+	if err == nil && (p.UID != 0 || !dc.InImageRange(p.RootID, st.Uid)) { // an image's root may have given it away
+		err = os.Chown(dir, int(p.HostID(p.UID)), int(p.HostID(p.GID)))
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("its directory %s is gone; put it back, or start with an empty one by dcctl volume rm", dir)
 	} else if err != nil {

@@ -13,7 +13,7 @@ import (
 
 func (p *Process) instance() jobspec.Instance {
 	t := p.record.Task
-	user := cmp.Or(p.Account["USER"], fmt.Sprint(p.UID))
+	user := cmp.Or(p.Account["USER"], fmt.Sprint(t.Owner.Uid))
 	return jobspec.Instance{Attempt: t.Attempt, Job: t.Job, Node: t.Env["DC_NODE"], User: user}
 }
 

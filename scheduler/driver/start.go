@@ -54,6 +54,12 @@ type Task struct {
 	Format013 bool `json:",omitempty"`
 	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
 	RootID uint32 `json:",omitempty"`
+	// StartUID and StartGID are set by the driver if RootID begins a range. They are the host's ids of the first process.
+	StartUID, StartGID uint32 `json:",omitempty"`
+	// ImageHealth is set by the driver. It is the Healthcheck of the image; see [jobspec.Spec.HealthWith].
+	ImageHealth *jobspec.Check `json:",omitempty"`
+	// ImagePorts are set by the driver. They are the TCP ports that the image exposes, if they stand for the spec's.
+	ImagePorts []uint32 `json:",omitempty"`
 	// Volumes are set by the driver.
 	Volumes []Volume `json:",omitempty"`
 	// Adopted is set by the driver. It says that an earlier daemon has started the task.
@@ -118,6 +124,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		Expendable: s.Preemptible || s.ExceedsMemory(), Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
 		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets)+len(s.Volumes) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
+		ShmBytes: s.ShmMiB * dc.MiB,
 	}}
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
@@ -145,6 +152,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if err != nil {
 		return err
 	}
+	p.keepLowPorts()
 	return writeJSON(p.path(shim.BriefFile), &p.record)
 }
 
@@ -184,7 +192,7 @@ func (p *Process) describe(img *image.Image) {
 	if t.Spec.MapReduce.Enabled {
 		env["LC_ALL"] = "C" // the order in which the lines are sorted
 	}
-	env[traceVariable] = newTraceparent(p.UID)
+	env[traceVariable] = newTraceparent(t.Owner.Uid)
 	maps.Copy(env, t.Spec.Env)
 	maps.Copy(env, t.Env)
 	for _, name := range slices.Sorted(maps.Keys(env)) {

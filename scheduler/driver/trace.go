@@ -27,8 +27,8 @@ func (p *Process) startTrace() {
 		return
 	}
 	trace := &span.Task{
-		Trace: span.NewTaskID(p.UID), ID: span.NewSpanID(),
-		Job: t.Job, Number: t.Attempt.Task, Attempt: t.Attempt.Number, UID: p.UID,
+		Trace: span.NewTaskID(t.Owner.GetUid()), ID: span.NewSpanID(),
+		Job: t.Job, Number: t.Attempt.Task, Attempt: t.Attempt.Number, UID: t.Owner.GetUid(),
 	}
 	if info, err := os.Stat(p.path(shim.BriefFile)); err == nil && p.driver.cfg.Spans != nil {
 		// An adopted attempt must not seem newer than one that has replaced it on another node.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 
 	specs "github.com/opencontainers/runtime-spec/specs-go"
@@ -64,7 +65,15 @@ func (p *Process) volumeMounts(imageRoot string) (mounts []specs.Mount, _ error)
 				m.Options = append(m.Options, "ro")
 			}
 		}
+		if info, err := os.Lstat(imageRoot + target); err == nil && info.IsDir() && p.seeds(target, p.Volumes[i]) {
+			p.Volumes[i].Seed = target
+		}
 		mounts = append(mounts, m)
 	}
 	return mounts, err
+}
+
+// seeds tells whether a volume gets the image's content while it is empty. Links below /tmp have not been followed.
+func (p *Process) seeds(target string, v shim.Volume) bool {
+	return p.HasRange() && v.Dir && !v.ReadOnly && !jobspec.Within(target, "/tmp")
 }

@@ -17,16 +17,18 @@ func (c *Config) mayBeAnybody(p dc.Principal) bool {
 	return privileged(p) && c.mayLeaveSandbox(p) == nil
 }
 
-// byRoot tells whether the node is to look up the user of a spec or of its image, and to run the tasks as that.
+// byRoot tells whether the node is to look up the user of a spec or of its image, and the tasks act as that in /dc.
 func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
 	if spec.User == "" {
-		return spec.Image != "" && c.mayBeAnybody(p)
+		// Its volumes must have the same owner on members and on workers, where a task acts only as its job's owner.
+		shared := slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool { return v.Source != "" })
+		return spec.Image != "" && !shared && c.mayBeAnybody(p)
 	}
 	return c.mayBeAnybody(p) && checkOwnUser(p, spec) != nil
 }
 
 func (c *Config) checkUser(p dc.Principal, spec *jobspec.Spec) error {
-	if spec.User == "" || c.mayBeAnybody(p) {
+	if spec.User == "" || spec.Image != "" || c.mayBeAnybody(p) { // the users of an image are not those of /dc
 		return nil
 	}
 	return checkOwnUser(p, spec)
@@ -36,7 +38,7 @@ func (c *Config) checkUser(p dc.Principal, spec *jobspec.Spec) error {
 func checkOwnUser(p dc.Principal, spec *jobspec.Spec) error {
 	const others = "only root, outside of tasks, on a full member and with admin on /dc/jobs, may name others"
 	name, _, hasGroup := strings.Cut(spec.User, ":")
-	if !namesCaller(p, name, spec.Image != "") {
+	if !namesCaller(p, name) {
 		return dc.Errorf(dc.Denied, "", "", "user: %s is not your uid, %d; %s", name, p.UID, others)
 	}
 	if gid, ok := spec.UserGID(); hasGroup && (!ok || gid != p.GID && !slices.Contains(p.Groups, gid)) {
@@ -46,13 +48,13 @@ func checkOwnUser(p dc.Principal, spec *jobspec.Spec) error {
 	return nil
 }
 
-// namesCaller tells whether a name or uid is p's. What other names than root mean in an image is not known here.
-func namesCaller(p dc.Principal, name string, inImage bool) bool {
+// namesCaller tells whether a name or uid is p's.
+func namesCaller(p dc.Principal, name string) bool {
 	if uid, err := strconv.ParseUint(name, 10, 32); err == nil {
 		return uint32(uid) == p.UID
 	}
-	if p.UID == 0 || inImage {
-		return p.UID == 0 && name == "root"
+	if p.UID == 0 {
+		return name == "root"
 	}
 	account, err := user.Lookup(name)
 	return name == via(p).User || err == nil && account.Uid == strconv.FormatUint(uint64(p.UID), 10)

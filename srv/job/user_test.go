@@ -28,8 +28,8 @@ func TestAUserIsNoMoreThanItsSubmitterMayBe(t *testing.T) {
 			{ada, "54321:wheel", "your groups"},
 			{ada, "0", "not your uid"},
 			{ada, "root", "not your uid"},
-			{ada, "ada image=/dc/data/i", "not your uid"},
-			{login(7), "70", "not your uid"}, // an administrator who is not root
+			{ada, "root:0 image=/dc/data/i", ""}, // a user of the image
+			{login(7), "70", "not your uid"},     // an administrator who is not root
 			{onWorker(admin), "70", "not your uid"},
 			{roots, "70", "not your uid"},
 			{roots, "root", ""},

@@ -11,7 +11,9 @@ import (
 	"strings"
 
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"golang.org/x/sys/cpu"
+	"missingos/scheduler/jobspec"
 )
 
 const (
@@ -23,6 +25,7 @@ const (
 type choice struct {
 	layers []oci.Descriptor
 	config oci.ImageConfig
+	health *jobspec.Check
 	note   string
 }
 
@@ -120,9 +123,9 @@ func (s *search) first(list []oci.Descriptor, depth int) *choice {
 			}
 			continue
 		}
-		var config oci.Image
+		var config config
 		if s.isImage(either.Manifest) && s.load(either.Config, &config) && s.fits(config.Platform) {
-			return &choice{layers: either.Layers, config: config.Config}
+			return &choice{layers: either.Layers, config: config.Config.ImageConfig, health: config.health()}
 		}
 	}
 	return nil

@@ -74,7 +74,7 @@ func (u *unpacker) layout(from fs.FS, dir, reference string, img *Image) error {
 	if err != nil {
 		return err
 	}
-	img.Config, img.Note = chosen.config, chosen.note
+	img.Config, img.Health, img.Note = chosen.config, chosen.health, chosen.note
 	for _, layer := range chosen.layers {
 		if err := layer.Digest.Validate(); err != nil {
 			return err

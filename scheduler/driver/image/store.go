@@ -32,6 +32,8 @@ type Image struct {
 	Root   string `json:"-"` // never written to
 	Config oci.ImageConfig
 	Note   string // for the task's status, if the image that was chosen may not be the one meant
+
+	Health *jobspec.Check `json:",omitempty"` // its Healthcheck
 }
 
 // A Store keeps images. It is safe for concurrent use.
@@ -98,14 +100,14 @@ func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, roo
 	return img, img.commit(dir)
 }
 
-// replaceRoot replaces uid and gid 0 by rootID in a whole tree.
+// replaceRoot gives a whole tree the host's ids: see hostID.
 func replaceRoot(tree string, rootID int) error {
 	return filepath.WalkDir(tree, func(name string, _ fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		if err = cmp.Or(err, unix.Lstat(name, &st)); err != nil {
 			return err
 		}
-		return os.Lchown(name, cmp.Or(int(st.Uid), rootID), cmp.Or(int(st.Gid), rootID))
+		return os.Lchown(name, hostID(st.Uid, uint32(rootID)), hostID(st.Gid, uint32(rootID)))
 	})
 }
 

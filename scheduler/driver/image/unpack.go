@@ -206,7 +206,7 @@ func (u *unpacker) belowNewFile(name string) bool {
 func (u *unpacker) create(to string, h *tar.Header, content io.Reader) (err error) {
 	switch h.Typeflag {
 	case tar.TypeSymlink:
-		return os.Symlink(h.Linkname, to)
+		err = os.Symlink(h.Linkname, to)
 	case tar.TypeLink:
 		dir, base, err := u.resolve(h.Linkname)
 		if err != nil {
@@ -226,7 +226,7 @@ func (u *unpacker) create(to string, h *tar.Header, content io.Reader) (err erro
 	if err == nil && os.Geteuid() == 0 {
 		err = os.Lchown(to, h.Uid, h.Gid)
 	}
-	if err != nil {
+	if err != nil || h.Typeflag == tar.TypeSymlink {
 		return err
 	}
 	return errors.Join(os.Chmod(to, h.FileInfo().Mode()&(fs.ModePerm|fs.ModeSticky)), os.Chtimes(to, h.ModTime, h.ModTime))

@@ -18,7 +18,7 @@ import (
 type Target struct {
 	PID   int
 	Start uint64 // in clock ticks since boot; tells it from a later process with its pid
-	UID   uint32 // of the user on whose behalf it is read
+	UID   uint32 // of the user on whose behalf it is read, or the first of the range of an image
 }
 
 // newTarget identifies the process that has the pid now.
@@ -122,7 +122,7 @@ func (p *process) check() error {
 	switch {
 	case err != nil || newTarget(p.PID, p.UID) != p.Target || p.status("VmSize") == "":
 		return ErrGone
-	case p.UID != 0 && st.Uid != p.UID:
+	case p.UID != 0 && st.Uid != p.UID && !dc.InImageRange(p.UID, st.Uid):
 		return dc.Errorf(dc.Denied, "", "", "the process runs as another user or is not dumpable")
 	}
 	return nil

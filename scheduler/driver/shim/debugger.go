@@ -28,6 +28,7 @@ type debuggerEntry struct {
 	entry
 	Cgroups                                  int
 	Sandbox, Image, Contained, UserNamespace bool
+	Range                                    bool // see Brief.HasRange
 	Prepared                                 bool // only the privileges remain to be dropped
 }
 
@@ -38,7 +39,7 @@ func (s *shim) spawnDebugger(r *Session, stdio, cgroups []int) (child, error) {
 	e, err := MemoryFile(debuggerEntry{
 		entry:   entry{Command: r.Command, Env: r.Env, UID: s.UID, GID: s.GID, Groups: s.Groups},
 		Cgroups: len(cgroups), Sandbox: s.Sandbox, Image: s.Runtime != nil, Contained: s.Contained,
-		UserNamespace: s.RootID != 0,
+		UserNamespace: s.RootID != 0, Range: s.HasRange(),
 	})
 	if err != nil {
 		return child{}, err
@@ -148,7 +149,11 @@ func (e *debuggerEntry) execute() error {
 		if e.Contained { // a Landlock domain would keep it from the host's sockets, but also from tracing the task
 			sockets = []uint32{unix.SYS_SOCKET, unix.SYS_SOCKETPAIR}
 		}
-		if err := dropPrivileges(sockets...); err != nil {
+		var kept []uintptr
+		if e.Range { // to reach the processes of all users of the image; they hold only in its user namespace
+			kept = []uintptr{unix.CAP_SYS_PTRACE, unix.CAP_DAC_OVERRIDE, unix.CAP_KILL}
+		}
+		if err := dropPrivileges(kept, sockets...); err != nil {
 			return err
 		}
 	}

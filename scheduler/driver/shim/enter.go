@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
 )
 
 // A task with Brief.RootID runs in a user namespace. A new one gives its first process every capability, and Go cannot
@@ -35,12 +37,35 @@ type entry struct {
 	Groups       []uint32
 }
 
+// HasRange tells whether RootID begins a range of the host's ids, which has all users of the task's image.
+func (b *Brief) HasRange() bool { return dc.IsImageID(b.RootID) }
+
 // HostID translates a uid or gid of the task to the host's.
 func (b *Brief) HostID(id uint32) uint32 {
-	if id == 0 {
+	switch {
+	case b.HasRange():
+		return dc.ImageHostID(b.RootID, id)
+	case id == 0:
 		return b.RootID
 	}
 	return id
+}
+
+// RangeMappings are those of a user namespace with the range that begins at first. Its last id is that of the user or
+// group whom the task starts as, if that is too large for the range.
+func RangeMappings(first, start uint32) []syscall.SysProcIDMap {
+	return []syscall.SysProcIDMap{
+		{ContainerID: 0, HostID: int(first), Size: dc.LastImageID},
+		{ContainerID: int(max(start, dc.LastImageID)), HostID: int(first + dc.LastImageID), Size: 1},
+	}
+}
+
+// GivePipe lets the task open a pipe again by a name such as /dev/stdout, also after it has switched users. That name
+// leads through /proc to a descriptor, so only those can use it who could use the descriptor.
+func (b *Brief) GivePipe(fd int) {
+	if _ = unix.Fchown(fd, int(b.HostID(b.UID)), int(b.HostID(b.GID))); b.HasRange() {
+		_ = unix.Fchmod(fd, 0o666)
+	}
 }
 
 // IDMappings are those of a user namespace in which 0 is the host's rootID, and all other ids are themselves. The
@@ -135,7 +160,7 @@ func enter() int {
 }
 
 func (e *entry) become() error {
-	if err := errors.Join(dropPrivileges(), e.takeIDs()); err != nil {
+	if err := errors.Join(dropPrivileges(nil), e.takeIDs()); err != nil {
 		return err
 	}
 	return syscall.Exec(e.Program, e.Command, e.Env)

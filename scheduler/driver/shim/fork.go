@@ -82,7 +82,7 @@ func (f *forker) confine() error {
 		}
 	}
 	if b.Sandbox && b.Runtime == nil && !b.twoStages() { // a runtime or second stage needs privileges, and drops them
-		return dropPrivileges()
+		return dropPrivileges(nil)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package shim
 import (
 	"errors"
 	"runtime"
+	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -63,9 +64,10 @@ func AuditArch() uint32 {
 }
 
 // dropPrivileges leaves what this thread executes no capability but, for root, that to listen on low ports, and no way to gain any.
-func dropPrivileges(alsoDenied ...uint32) error {
+// Root also keeps alsoKept.
+func dropPrivileges(alsoKept []uintptr, alsoDenied ...uint32) error {
 	for c := uintptr(0); ; c++ {
-		if c == unix.CAP_NET_BIND_SERVICE {
+		if c == unix.CAP_NET_BIND_SERVICE || slices.Contains(alsoKept, c) {
 			continue
 		}
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, c, 0, 0, 0); err == unix.EINVAL {

@@ -34,6 +34,9 @@ const ProbeArgument = "can-contain"
 // VolumesArgument is ProbeArgument for a shim that can mount volumes.
 const VolumesArgument = "can-mount-volumes"
 
+// RangesArgument is ProbeArgument for a shim that knows ranges of ids.
+const RangesArgument = "can-map-ranges"
+
 // The descriptors that a shim is started with.
 const (
 	listenerFD = 3 + iota
@@ -79,7 +82,9 @@ type Brief struct {
 	// KeepFor is not 0 if the task outlives its lease. It is how long the task goes on without any daemon.
 	KeepFor time.Duration `json:",omitempty"`
 
-	Volumes []Volume `json:",omitempty"`
+	Volumes   []Volume `json:",omitempty"`
+	ImageDirs []string `json:",omitempty"` // to create in the image, for its user; without symbolic links
+	ShmBytes  int64    `json:",omitempty"` // the size of /dev/shm; 0: the kernel's default
 
 	// CgroupView has the cgroups that a sandbox shows, by their names in CgroupPath: "." for the v2 hierarchy alone,
 	// or else lists of v1 controllers and "unified". With it the task has a cgroup namespace.

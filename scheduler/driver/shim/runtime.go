@@ -45,7 +45,7 @@ func (s *shim) startContainer(stdio []int) (int, error) {
 
 // lacksCommand tells whether the task's command is neither in its image nor in what is mounted there. Runtimes do not say so in one way.
 func (s *shim) lacksCommand() bool {
-	image, err := unix.Open(bundlePath+"/rootfs", unix.O_PATH|unix.O_CLOEXEC, 0)
+	image, err := unix.Open(imageRoot, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return false
 	}

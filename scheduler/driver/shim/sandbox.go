@@ -81,8 +81,10 @@ func (s *shim) isolate() error {
 	b.volumes(s, points)
 	if s.Runtime != nil {
 		b.bundle(&s.Brief)
-		b.pivot(root)
-		return b.err
+		if b.pivot(root); b.err != nil {
+			return b.err
+		}
+		return s.prepareImage()
 	}
 	// Root needs no capability to write to /proc/sys.
 	b.mount("proc", root+"/proc", "proc", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
@@ -195,7 +197,11 @@ func (b *builder) private(s *shim) {
 	if s.HasSecrets {
 		b.secrets(s)
 	}
-	b.mount("shm", root+"/dev/shm", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "")
+	var shmSize string
+	if s.ShmBytes > 0 {
+		shmSize = fmt.Sprint("size=", s.ShmBytes)
+	}
+	b.mount("shm", root+"/dev/shm", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, shmSize)
 	_ = unix.Mount("mqueue", root+"/dev/mqueue", "mqueue", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "") // not every kernel has them
 	b.mount("devpts", root+"/dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, "newinstance,ptmxmode=0666")
 	if s.RootID != 0 { // sticky directories that the task's root owns, as on any machine

@@ -2,6 +2,7 @@ package shim
 
 import (
 	"errors"
+	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -12,11 +13,15 @@ func (b *builder) secrets(s *shim) {
 	const dir, flags = root + SecretsPath, unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 	var values map[string][]byte
 	b.do("read", "its secrets", func() error { return takeMemoryFile(secretsFD, &values) })
-	b.mount("secrets", dir, "ramfs", flags, "mode=500")
+	readers := os.FileMode(0o700)
+	if s.HasRange() { // all users of the image
+		readers = 0o777
+	}
+	b.mount("secrets", dir, "ramfs", flags, fmt.Sprintf("mode=%o", 0o555&readers))
 	b.do("chown", dir, func() error { return s.give(dir) })
 	for name, value := range values {
 		path := dir + "/" + name
-		b.do("write", path, func() error { return errors.Join(os.WriteFile(path, value, 0o400), s.give(path)) })
+		b.do("write", path, func() error { return errors.Join(os.WriteFile(path, value, 0o444&readers), s.give(path)) })
 	}
 	b.mount("", dir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY|flags, "")
 }

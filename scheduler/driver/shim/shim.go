@@ -74,7 +74,7 @@ func Main() int {
 		return watchExit()
 	case debugArgument:
 		return enterDebugger()
-	case ProbeArgument, VolumesArgument:
+	case ProbeArgument, VolumesArgument, RangesArgument:
 		return 0
 	case proxy.Argument:
 		return proxy.Main()

@@ -130,7 +130,7 @@ func (s *shim) stdio() (fds []int, err error) {
 		if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 			return fds, err
 		}
-		_ = unix.Fchown(pipe[1], int(s.HostID(s.UID)), int(s.HostID(s.GID))) // or /dev/stdout cannot be opened
+		s.GivePipe(pipe[1])
 		_ = unix.SetNonblock(pipe[0], true)
 		fds = append(fds, pipe[1])
 		k := &keeper{dir: s.dir, stream: stream, segment: s.SegmentBytes}

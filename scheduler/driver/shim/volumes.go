@@ -20,6 +20,7 @@ type Volume struct {
 	InTree        string // its name in TreePath
 	OnDisk        string `json:",omitempty"` // or else its path from the task's directory
 	Dir, ReadOnly bool
+	Seed          string `json:",omitempty"` // a directory of the image, without symbolic links, to copy if it is empty
 }
 
 const (

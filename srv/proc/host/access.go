@@ -92,6 +92,9 @@ func (h *Host) checkInspect(ctx context.Context, c caller, p *process) error {
 		return dc.Errorf(dc.Denied, "", "",
 			"uid %d with gid %d may not inspect it: it has other user or group ids, or capabilities", c.UID, c.GID)
 	}
+	if s.inImage { // the owner of a user namespace may inspect all that runs in it
+		return nil
+	}
 	// The kernel gives the files of a process that is not dumpable to root.
 	var st unix.Stat_t
 	if err := unix.Fstatat(p.dir, "environ", &st, 0); err != nil {

@@ -27,6 +27,7 @@ type status struct {
 	uids, gids                  [3]uint32
 	capabilities                uint64 // the permitted set
 	contained                   bool   // it is in the user namespace of a task, whose root is shown as 0
+	inImage                     bool   // see Host.showAsOwner
 	kernelThread                bool   // not known before Linux 6.4
 	rss, peakRSS, virtual, swap int64  // bytes
 	voluntary, involuntary      int64  // context switches

@@ -19,6 +19,7 @@ const (
 
 // A process is an open directory /proc/PID. Once the process has been reaped, reads through it fail.
 type process struct {
+	host   *Host
 	guard  *guard
 	pid    int
 	dir    int
@@ -32,7 +33,7 @@ func (h *Host) open(pid int) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &process{guard: &h.guard, pid: pid, dir: dir}
+	p := &process{host: h, guard: &h.guard, pid: pid, dir: dir}
 	p.users.Store(1)
 	if h.pidInodes {
 		p.inode, err = pidInode(pid)
@@ -88,7 +89,9 @@ func (p *process) readStatus() (status, error) {
 	if err != nil {
 		return status{}, err
 	}
-	return parseStatus(text)
+	s, err := parseStatus(text)
+	p.host.showAsOwner(&s)
+	return s, err
 }
 
 // readStat is guarded, because the file waits for execve(2), which can wait for a file system.

@@ -1,5 +1,12 @@
 package host
 
+import (
+	"os"
+	"strconv"
+
+	"missingos/srv/dc"
+)
+
 import "slices"
 
 // A Task is a task that this node runs. Its processes are the descendants of its shim. The shim adopts orphans, so none
@@ -10,6 +17,8 @@ type Task struct {
 	Owner     uint32 // a uid
 	Shim      int    // a pid
 	Sandboxed bool
+	Group     uint32 // the gid that goes with Owner
+	RootID    uint32 // the first of the host's ids, if it is an image with a range of them
 }
 
 // maxAncestors ends the search for a shim, which could otherwise go round in circles when pids are reused.
@@ -64,4 +73,21 @@ func (h *Host) taskOf(p *process) *Task {
 		return nil
 	}
 	return t
+}
+
+// showAsOwner gives a process of an image the ids that its task has in /dc, whichever user of the image it is.
+func (h *Host) showAsOwner(s *status) {
+	if !dc.IsImageID(s.uids[realID]) {
+		return
+	}
+	running := h.tasks()
+	t := steadyShims(running, running).find(s.ppid, func(pid int) int {
+		text, _ := os.ReadFile(h.root + "/" + strconv.Itoa(pid) + "/status")
+		parent, _ := parseStatus(text) // 0 if it has ended
+		return parent.ppid
+	})
+	if t != nil && dc.InImageRange(t.RootID, s.uids[realID]) {
+		s.uids, s.gids = [3]uint32{t.Owner, t.Owner, t.Owner}, [3]uint32{t.Group, t.Group, t.Group}
+		s.capabilities, s.inImage = 0, true
+	}
 }

@@ -1,0 +1,263 @@
+package shim
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+// This file fills empty volumes from the image (docs/design/volumes.md#the-content-of-an-image).
+
+const (
+	partialPrefix = ".image-copy."   // begins the names of copies that are being made, or were abandoned
+	completeCopy  = ".image-content" // a whole copy, whose entries are being moved up
+
+	imageRoot = bundlePath + "/rootfs"
+	// seedTries bounds how often a task starts over because another one has interfered.
+	seedTries = 5
+)
+
+// prepareImage runs in the finished sandbox of an image, before its runtime.
+func (s *shim) prepareImage() error {
+	for _, dir := range s.ImageDirs {
+		if err := errors.Join(os.MkdirAll(imageRoot+dir, 0o755), s.give(imageRoot+dir)); err != nil {
+			return fmt.Errorf("the image's volume %s: %v", dir, err)
+		}
+	}
+	for i, v := range s.Volumes {
+		if v.Seed == "" {
+			continue
+		}
+		if err := s.seedVolume(v, imageRoot+v.Seed, VolumePath(i)); err != nil {
+			return fmt.Errorf("volume %s: copy the image's content: %v", v.Target, err)
+		}
+	}
+	return nil
+}
+
+func (b *Brief) seedVolume(v Volume, from, to string) error {
+	volume, err := os.OpenRoot(to)
+	if err != nil {
+		return err
+	}
+	defer volume.Close()
+	source, err := os.Stat(from)
+	if err != nil {
+		return err
+	}
+	top, err := volume.Stat(".")
+	if err != nil || !dc.InImageRange(b.RootID, statOf(top).Uid) { // another user's directory stays as it is
+		return err
+	}
+	s := &seeder{from: os.DirFS(from), volume: volume, uid: int(statOf(source).Uid), gid: int(statOf(source).Gid)}
+	if b.UID != 0 { // it could not take the directory for itself
+		s.uid, s.gid = int(b.HostID(b.UID)), int(b.HostID(b.GID))
+	}
+	switch s.mode = source.Mode(); {
+	case v.OnDisk != "":
+	case top.Mode().Perm() == 0o755: // as it was created; other users of /dc get no right to write
+		s.mode &^= 0o022 | fs.ModeSticky
+	default:
+		s.mode = top.Mode()
+	}
+	for range seedTries {
+		if err = s.seed(); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, unix.ESTALE) {
+			break
+		}
+	}
+	return err
+}
+
+func statOf(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
+
+// A seeder fills one volume. Others may do so at the same time, and any may be killed.
+type seeder struct {
+	from     fs.FS
+	volume   *os.Root
+	uid, gid int // of the volume's directory
+	mode     fs.FileMode
+}
+
+func isPartial(name string) bool { return strings.HasPrefix(name, partialPrefix) }
+
+// seed does nothing to a volume that has files of its own.
+func (s *seeder) seed() error {
+	content, err := fs.ReadDir(s.from, ".")
+	if err != nil {
+		return err
+	}
+	if _, err := s.volume.Lstat(completeCopy); err == nil {
+		return s.finish()
+	}
+	if empty, err := s.isEmpty(); !empty {
+		return err
+	}
+	if len(content) == 0 {
+		return errors.Join(s.removePartial(), s.setOwner())
+	}
+	partial := partialPrefix + rand.Text()
+	if err := s.volume.Mkdir(partial, 0o700); err != nil {
+		return err
+	}
+	// Whoever finishes from now on removes this copy first. One who has finished before has left files.
+	empty, err := s.isEmpty()
+	if empty {
+		err = s.commit(partial)
+	}
+	if !empty || err != nil {
+		_ = s.volume.RemoveAll(partial) // or the next task does
+	}
+	if _, absent := s.volume.Lstat(completeCopy); err != nil || absent != nil {
+		return err
+	}
+	return s.finish()
+}
+
+// isEmpty tells whether the volume has nothing but partial copies. It does not read all of a large directory.
+func (s *seeder) isEmpty() (bool, error) {
+	dir, err := s.volume.Open(".")
+	if err != nil {
+		return false, err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Readdirnames(64)
+		if err == io.EOF {
+			return true, nil
+		} else if err != nil || slices.ContainsFunc(names, func(name string) bool { return !isPartial(name) }) {
+			return false, err
+		}
+	}
+}
+
+// commit copies the image's content into partial, makes it durable, and names it completeCopy.
+func (s *seeder) commit(partial string) error {
+	if err := s.copyDir(".", partial); err != nil {
+		return err
+	}
+	top, err := s.volume.Open(".")
+	if err != nil {
+		return err
+	}
+	defer top.Close()
+	if err := errors.Join(unix.Syncfs(int(top.Fd())), top.Sync()); err != nil {
+		return err
+	}
+	return unix.Renameat2(int(top.Fd()), partial, int(top.Fd()), completeCopy, unix.RENAME_NOREPLACE)
+}
+
+func (s *seeder) copyDir(from, to string) error {
+	entries, err := fs.ReadDir(s.from, from)
+	for _, e := range entries {
+		if err == nil {
+			err = s.copyEntry(path.Join(from, e.Name()), path.Join(to, e.Name()))
+		}
+	}
+	return err
+}
+
+func (s *seeder) copyEntry(from, to string) error {
+	info, err := fs.Lstat(s.from, from)
+	if err != nil {
+		return err
+	}
+	switch info.Mode().Type() {
+	case fs.ModeSymlink:
+		var target string
+		if target, err = fs.ReadLink(s.from, from); err == nil {
+			err = s.volume.Symlink(target, to)
+		}
+	case fs.ModeDir:
+		if err = s.volume.Mkdir(to, 0o700); err == nil {
+			err = s.copyDir(from, to)
+		}
+	default: // an unpacked image has no special files
+		err = s.copyFile(from, to)
+	}
+	if err == nil {
+		err = s.volume.Lchown(to, int(statOf(info).Uid), int(statOf(info).Gid))
+	}
+	if err != nil || info.Mode().Type() == fs.ModeSymlink {
+		return err
+	}
+	return errors.Join(s.volume.Chmod(to, info.Mode()), s.volume.Chtimes(to, info.ModTime(), info.ModTime()))
+}
+
+func (s *seeder) copyFile(from, to string) error {
+	source, err := s.from.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	f, err := s.volume.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(f, source)
+	return errors.Join(err, f.Close())
+}
+
+// finish moves the entries of completeCopy up, and removes it last. No task starts while it exists.
+func (s *seeder) finish() error {
+	if err := s.removePartial(); err != nil {
+		return err
+	}
+	top, err := s.volume.Open(".")
+	if err != nil {
+		return err
+	}
+	defer top.Close()
+	complete, err := s.volume.Open(completeCopy)
+	if err != nil {
+		return err
+	}
+	defer complete.Close()
+	names, err := complete.Readdirnames(0)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		err := unix.Renameat2(int(complete.Fd()), name, int(top.Fd()), name, unix.RENAME_NOREPLACE)
+		if err == unix.EEXIST { // somebody has put a file of that name there, or another task has moved this one
+			err = s.volume.RemoveAll(path.Join(completeCopy, name))
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if err := s.setOwner(); err != nil {
+		return err
+	}
+	return s.volume.Remove(completeCopy)
+}
+
+// removePartial renames each partial copy before it removes it, so that its maker can neither go on nor commit it.
+func (s *seeder) removePartial() error {
+	entries, err := fs.ReadDir(s.volume.FS(), ".")
+	for _, e := range entries {
+		if doomed := partialPrefix + rand.Text(); isPartial(e.Name()) && err == nil {
+			if err = s.volume.Rename(e.Name(), doomed); err == nil {
+				err = s.volume.RemoveAll(doomed)
+			}
+		}
+	}
+	if errors.Is(err, unix.ENOTEMPTY) { // its maker has added an entry meanwhile
+		return fs.ErrExist
+	}
+	return err
+}
+
+func (s *seeder) setOwner() error {
+	return errors.Join(s.volume.Chown(".", s.uid, s.gid), s.volume.Chmod(".", s.mode))
+}
