@@ -23,10 +23,11 @@ func imageCommands() []*Command {
 	return []*Command{
 		{
 			Noun: "image", Verb: "pull", Args: "REF", Short: "copy an image from a registry into the cluster",
-			Long: "Stores the image in /dc/data/.images, for all architectures of the cluster and for your jobs only, " +
-				"and prints its name with its digest. A spec that names REF gets this image from now on; submit it " +
-				"again to update its job.\nCredentials come from config.json in $DOCKER_CONFIG or ~/.docker, as " +
-				"`docker login` writes it.\nWith plain tools: name REF in a spec, which pulls it if it is missing.",
+			Long: "Stores the image in /dc/data/.images, for all architectures of the cluster and for your jobs " +
+				"only, and prints its name with its digest. A spec that names REF gets this image from now on; " +
+				"submit it again to update its job.\nCredentials come from config.json in $DOCKER_CONFIG or " +
+				"~/.docker, as `docker login` writes it.\n" +
+				"With plain tools: name REF in a spec, which pulls it if it is missing.",
 			Example: "dcctl image pull postgres:17\ndcctl image pull registry.example:5000/shop/web:v2 --plain-http",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &pullFlags{}

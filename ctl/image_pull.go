@@ -17,7 +17,7 @@ import (
 	"missingos/srv/dc/imagestore"
 )
 
-// pullOptions are Policy (pull.Always, pull.IfMissing or pull.Never) and PlainHTTP. pullImage has defaults for the rest.
+// Of pullOptions, callers set Policy and PlainHTTP. pullImage has defaults for the rest.
 type pullOptions = pull.Options
 
 // A pulledImage is in the caller's store.

@@ -40,7 +40,8 @@ func (s *stage) endPull(name string, digest []string) {
 		Sealed: &work.Sealed{Stderr: &work.Span{Data: []byte("no such\ntag\n")}},
 	}
 	if len(digest) > 0 {
-		o.What, o.Sealed = work.Outcome_SUCCEEDED, &work.Sealed{Stdout: &work.Span{Data: []byte("sha256:" + digest[0] + "\n")}}
+		o.What = work.Outcome_SUCCEEDED
+		o.Sealed = &work.Sealed{Stdout: &work.Span{Data: []byte("sha256:" + digest[0] + "\n")}}
 	}
 	report := &command.JobsReport{Outcomes: []*work.Outcome{o}}
 	must(s.Do(&command.JobsCommand{Op: &command.JobsCommand_Report{Report: report}}))

@@ -5,13 +5,15 @@ import (
 	"errors"
 	"path"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/pathname"
 )
 
-// OwnDir creates a directory for a user in one that exists, as root. If the name is there, it must be a directory of
-// that user.
+// OwnDir creates a directory for a user in one that exists, as root. If the name is there, it must be a directory that
+// only that user can change.
 func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) error {
 	a, err := f.walk(ctx, name, false)
 	if errors.Is(err, dc.NotFound) {
@@ -25,8 +27,8 @@ func (f Files) OwnDir(ctx context.Context, name string, uid, gid, mode uint32) e
 	}
 	switch {
 	case err != nil:
-	case !a.IsDir() || a.UID != uid && a.UID != 0:
-		err = dc.Errorf(dc.Denied, "", "", "%s/%s must be a directory of uid %d; have root remove it",
+	case !a.IsDir() || a.UID != uid && a.UID != 0 || a.Mode&(unix.S_IWGRP|unix.S_IWOTH) != 0:
+		err = dc.Errorf(dc.Denied, "", "", "%s/%s must be a directory that only uid %d can change; have root repair it",
 			usualPath, name, uid)
 	case a.UID != uid: // also if an earlier call was interrupted here
 		_, err = f.fs.cfg.Service.SetAttr(ctx, a.Ino, file.SetAttr{UID: &uid, GID: &gid})

@@ -50,7 +50,9 @@ func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
 		case err == nil:
 			spared = time.Time{}
 		case failures >= c.Failures && time.Now().After(spared):
-			t.process.Order(shim.Order{Fail: fmt.Sprintf("its liveness check failed %d times: %.300v", failures, err)})
+			reason := fmt.Sprintf("its liveness check failed %d times: %.300v", failures, err)
+			t.withdraw(ctx, reason)
+			t.process.Order(shim.Order{Fail: reason})
 		}
 	})
 }

@@ -1,6 +1,12 @@
 package agent
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
+)
 
 // withdrawn tells whether a task that is to stop may get its signal. The leader withdraws the endpoint when it orders
 // the stop, and says how long clients need to notice that.
@@ -9,4 +15,21 @@ func (s *steering) withdrawn(delay time.Duration) bool {
 		s.signalAt, s.noticed = time.Now().Add(delay), time.After(delay)
 	}
 	return !time.Now().Before(s.signalAt)
+}
+
+// withdraw takes away the endpoint of a task that this node is about to stop by itself, and lets clients notice that.
+func (t *task) withdraw(ctx context.Context, reason string) {
+	job := t.process.Task()
+	t.telling.Lock()
+	ready := t.told != nil && t.told.ready
+	t.telling.Unlock()
+	if !ready || len(job.Ports)+len(job.Spec.Accept) == 0 {
+		return
+	}
+	delay := dc.LastWithdrawDelay
+	if t.orders().as.GetCount() > 1 {
+		delay = dc.WithdrawDelay
+	}
+	t.tellRunning(false, reason)
+	retry.Sleep(ctx, delay)
 }

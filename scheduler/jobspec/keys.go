@@ -90,7 +90,7 @@ func (s *Spec) keys() []key {
 	}, s.Live.keys("live", "the task is restarted"), []key{
 		{"live.grace", duration(&s.Live.Grace, 0), "how long a task may fail the check before it first passes"},
 		{"update.parallel", number(&s.Update.Parallel, 1, dc.MaxJobTasks), "tasks that are replaced or moved at once"},
-		{"update.surge", number(&s.Update.Surge, 0, dc.MaxPlanSteps), "extra tasks that are ready before old ones stop"},
+		{"update.surge", number(&s.Update.Surge, 0, dc.MaxPlanSteps), "extra tasks that start before old ones stop"},
 		{"update.canary", number(&s.Update.Canary, 0, dc.MaxJobTasks), "tasks that are replaced first; the others wait for promote"},
 		{"update.promote", boolean(&s.Update.Promote), "continue automatically when the canaries are healthy"},
 		{"update.healthy", duration(&s.Update.Healthy, 0), "how long a new task must have been ready"},

@@ -124,7 +124,8 @@ func (s Store) Remove(ctx context.Context, chosen func(Entry) bool, uses func() 
 func (s Store) Collect(ctx context.Context, now time.Time, uses func() ([]Use, error)) error {
 	old := func(e Entry) bool { return !e.Replaced.IsZero() && now.Sub(e.Replaced) > dc.ReplacedImageAge }
 	index, err := s.readIndex()
-	if err != nil || !slices.ContainsFunc(index.Manifests, func(d oci.Descriptor) bool { return old(newEntry(d, nil)) }) {
+	isOld := func(d oci.Descriptor) bool { return old(newEntry(d, nil)) }
+	if err != nil || !slices.ContainsFunc(index.Manifests, isOld) {
 		return err
 	}
 	noWait, cancel := context.WithCancel(ctx)
@@ -139,7 +140,9 @@ func (s Store) Collect(ctx context.Context, now time.Time, uses func() ([]Use, e
 }
 
 // removeLocked asks for the uses again after it has changed the index, because a job may have been submitted between.
-func (s Store) removeLocked(ctx context.Context, chosen func(Entry) bool, uses func() ([]Use, error)) (*Removal, error) {
+func (s Store) removeLocked(
+	ctx context.Context, chosen func(Entry) bool, uses func() ([]Use, error),
+) (*Removal, error) {
 	before, err := uses()
 	if err != nil {
 		return nil, err
@@ -205,6 +208,7 @@ func (s Store) sweep(ctx context.Context, entries []oci.Descriptor, uses []Use) 
 		}
 		return errors.Join(os.Remove(name), ctx.Err())
 	}
-	err := errors.Join(filepath.WalkDir(s.path(partialDir), remove), filepath.WalkDir(s.path(oci.ImageBlobsDir), remove))
+	err := errors.Join(filepath.WalkDir(s.path(partialDir), remove),
+		filepath.WalkDir(s.path(oci.ImageBlobsDir), remove))
 	return freedBytes, err
 }

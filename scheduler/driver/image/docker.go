@@ -32,7 +32,8 @@ func savedImages(from fs.FS, dir string) (images []savedImage) {
 		return nil
 	}
 	for _, saved := range images {
-		if saved.Config == "" || slices.ContainsFunc(saved.files(), func(name string) bool { return !fs.ValidPath(name) }) {
+		outside := func(name string) bool { return !fs.ValidPath(name) }
+		if saved.Config == "" || slices.ContainsFunc(saved.files(), outside) {
 			return nil
 		}
 	}

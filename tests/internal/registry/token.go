@@ -45,7 +45,8 @@ func (r *Registry) serveTokens() (authSection string, err error) {
 	}
 	server, file := httptest.NewServer(s), filepath.Join(r.Dir, "token.pem")
 	r.stops = append(r.stops, server.Close)
-	return fmt.Sprintf("auth: {token: {realm: %q, service: test, issuer: test, rootcertbundle: %q}}\n", server.URL, file),
+	const form = "auth: {token: {realm: %q, service: test, issuer: test, rootcertbundle: %q}}\n"
+	return fmt.Sprintf(form, server.URL, file),
 		os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.certificate}), 0o600)
 }
 
@@ -80,7 +81,8 @@ func (s *tokenServer) sign(user string, granted []access) (string, error) {
 		return "", err
 	}
 	encode, now := base64.RawURLEncoding.EncodeToString, time.Now().Unix()
-	header := fmt.Appendf(nil, `{"typ":"JWT","alg":"ES256","x5c":[%q]}`, base64.StdEncoding.EncodeToString(s.certificate))
+	header := fmt.Appendf(nil, `{"typ":"JWT","alg":"ES256","x5c":[%q]}`,
+		base64.StdEncoding.EncodeToString(s.certificate))
 	claims := fmt.Appendf(nil, `{"iss":"test","aud":"test","sub":%q,"nbf":%d,"exp":%d,"access":%s}`,
 		user, now-60, now+3600, list)
 	signed := encode(header) + "." + encode(claims)
