@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"slices"
+
 	"missingos/scheduler/driver"
 	"missingos/srv/dc/work"
 )
@@ -34,7 +36,8 @@ func (t *task) tellRunningLocked() {
 		reason = driver.JoinNotes(reason, watcher.OOMNote())
 	}
 	t.tell(&work.Outcome{
-		What: work.Outcome_RUNNING, Ready: t.told.ready, Pid: uint32(p.PID()), Ports: p.Task().Ports, Reason: reason,
+		What: work.Outcome_RUNNING, Ready: t.told.ready, Pid: uint32(p.PID()), Reason: reason,
+		Ports: slices.Concat(p.Task().Ports, t.imagePorts),
 	})
 }
 

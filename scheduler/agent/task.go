@@ -46,6 +46,8 @@ type task struct {
 
 	telling sync.Mutex // keeps reports of the running task in order
 	told    *running   // the last of them; nil if this daemon has made none
+	// imagePorts are those of Task.ImagePorts that it listens on.
+	imagePorts []uint32
 
 	saving   sync.Mutex
 	progress driver.Progress
@@ -259,11 +261,14 @@ func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
 func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) {
 	spec := t.process.Task().Spec
 	health := spec.HealthWith(t.process.Task().ImageHealth)
+	if t.findImagePorts() { // first, so that a task that was taken over keeps its endpoints
+		checks.Go(func() { t.awaitImagePorts(ctx) })
+	}
 	if !adopted || !health.Wanted() { // else it stays as ready as it was, until checks say otherwise
 		t.tellRunning(spec.Kind.Endless() && !health.Wanted(), t.process.Note())
 	}
 	t.mu.Lock()
-	t.urgent = spec.Kind.Endless() && len(spec.ServicePorts()) > 0 || spec.Preemptible
+	t.urgent = spec.Kind.Endless() && len(spec.ServicePorts())+len(t.process.Task().ImagePorts) > 0 || spec.Preemptible
 	t.mu.Unlock()
 	if health.Wanted() {
 		checks.Go(func() { t.checkReady(ctx, health) })

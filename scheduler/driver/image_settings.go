@@ -68,7 +68,7 @@ func (p *Process) noteImageVolumes(img *image.Image, mounts []specs.Mount) {
 
 // exposedPorts lists the TCP ports of an image for a service on the host's network whose spec has none.
 func exposedPorts(s *jobspec.Spec, img *image.Image) (ports []uint32) {
-	if len(s.Ports) > 0 || s.Private || !s.Kind.Endless() {
+	if !s.UsesImagePorts() {
 		return nil
 	}
 	for name := range img.Config.ExposedPorts {

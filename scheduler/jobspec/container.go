@@ -112,3 +112,26 @@ func (p *parser) checkContainer() error {
 	}
 	return nil
 }
+
+// UsesImagePorts tells whether the ExposedPorts of the image stand for the ports of a service.
+func (s *Spec) UsesImagePorts() bool {
+	return s.Image != "" && len(s.Ports) == 0 && !s.Private && s.Kind.Endless()
+}
+
+// TaskPorts is [Spec.ServicePorts] for a task that has these ports of its node. Those of an image are called tcpNUMBER.
+func (s *Spec) TaskPorts(numbers []uint32) []Port {
+	if !s.UsesImagePorts() {
+		return s.ServicePorts()
+	}
+	ports := make([]Port, len(numbers))
+	for i, n := range numbers {
+		ports[i] = Port{fmt.Sprint("tcp", n), int(n)}
+	}
+	return ports
+}
+
+// MayHavePort tells whether a port of that name is the spec's, or can be its image's.
+func (s *Spec) MayHavePort(name string) bool {
+	number, tcp := strings.CutPrefix(name, "tcp")
+	return s.Port(name) >= 0 || s.UsesImagePorts() && tcp && digits.MatchString(number)
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"hash/maphash"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -106,12 +107,16 @@ func (c *Catalog) differingLocked() (names []string) {
 	return names
 }
 
-// digestLocked covers all that describeLocked depends on: a fencing token stands for an attempt's node and ports.
+// digestLocked covers all that describeLocked depends on: a fencing token stands for an attempt's node. The ports of
+// an image come later.
 func (c *Catalog) digestLocked(j *scheduler.Job) uint64 {
 	digest, now := maphash.Comparable(c.seed, [2]uint64{j.Id, uint64(j.Version)}), time.Now()
 	for _, task := range j.Tasks {
 		if c.t.healthyLocked(j, task, now) {
 			digest += maphash.Comparable(c.seed, task.Fence) * (2*uint64(task.Index) + 1)
+			for _, port := range task.Ports {
+				digest += maphash.Comparable(c.seed, [2]uint64{task.Fence, uint64(port)})
+			}
 		}
 	}
 	return digest
@@ -127,8 +132,11 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 			continue
 		}
 		n, v := c.t.broker.Cell.Node(task.Node), j.Versions[task.Version]
-		ports := v.ServicePorts()
+		ports := v.TaskPorts(task.Ports)
 		for i, p := range ports[:min(len(ports), len(task.Ports))] {
+			if v.UsesImagePorts() && !slices.Contains(s.Ports, p.Name) {
+				s.Ports = append(s.Ports, p.Name)
+			}
 			s.Endpoints = append(s.Endpoints, &work.Endpoint{
 				Address: net.JoinHostPort(n.Host, strconv.Itoa(int(task.Ports[i]))), Task: task.Index, Node: n.Name,
 				PortName: p.Name, ServicePort: uint32(p.Number), Private: v.Private, Keep: v.KeepDisconnected,

@@ -253,7 +253,7 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 	list := &dcpb.JobsEndpoints{}
 	name, port, _ := strings.Cut(q.Name, ":")
 	return list, s.viewCell(ctx, &dcpb.JobsQuery{Header: q.Header, Name: name}, func(t *term, _ *work.Job, j *scheduler.Job) error {
-		if j == nil || !j.Kind.Endless() || port != "" && j.Versions[j.Version].Port(port) < 0 {
+		if j == nil || !j.Kind.Endless() || port != "" && !j.Versions[j.Version].MayHavePort(port) {
 			return dc.Errorf(dc.NotFound, "svc", q.Name, "no live service has that name and port")
 		}
 		for _, task := range j.Tasks {
@@ -261,7 +261,7 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 				continue
 			}
 			n, l, v := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version]
-			ports := v.ServicePorts()
+			ports := v.TaskPorts(task.Ports)
 			at := slices.IndexFunc(ports, func(p jobspec.Port) bool { return port == "" || p.Name == port })
 			unknown := l != nil && l.heard.IsZero() && !n.Restarting && time.Since(l.renewed) < silence
 			if unknown { // the client asks again

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/opencontainers/go-digest"
-	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/imagestore"
@@ -71,7 +70,7 @@ func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
 			fmt.Sprint(images[0].RepoTags))
 	}
 	files := images[max(at, 0)].files()
-	var config oci.Image
+	var config config
 	if err := readJSON(from, path.Join(dir, files[0]), &config); err != nil {
 		return err
 	}
@@ -82,7 +81,7 @@ func (u *unpacker) saved(from fs.FS, dir, reference string, img *Image) error {
 	if len(config.RootFS.DiffIDs) != len(files)-1 {
 		return errors.New("its manifest and its config differ in the number of layers")
 	}
-	img.Config = config.Config
+	img.Config, img.Health = config.Config.ImageConfig, config.health()
 	for i, layer := range files[1:] {
 		if err := verifyPlain(from, path.Join(dir, layer), config.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %.100s: %w", layer, err)

@@ -13,6 +13,7 @@ import (
 // A config is that of an image, with what Docker adds to the OCI's.
 type config struct {
 	oci.Platform
+	RootFS oci.RootFS `json:"rootfs"`
 	Config struct {
 		oci.ImageConfig
 		Shell       []string

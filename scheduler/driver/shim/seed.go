@@ -64,6 +64,9 @@ func (b *Brief) seedVolume(v Volume, from, to string) error {
 	if b.UID != 0 { // it could not take the directory for itself
 		s.uid, s.gid = int(b.HostID(b.UID)), int(b.HostID(b.GID))
 	}
+	if v.OnDisk == "" { // in /dc the modes bind the task's owner, who must be able to move and remove directories
+		s.dirBits = 0o700
+	}
 	switch s.mode = source.Mode(); {
 	case v.OnDisk != "":
 	case top.Mode().Perm() == 0o755: // as it was created; other users of /dc get no right to write
@@ -87,6 +90,7 @@ type seeder struct {
 	volume   *os.Root
 	uid, gid int // of the volume's directory
 	mode     fs.FileMode
+	dirBits  fs.FileMode // are added to the mode of each directory
 }
 
 func isPartial(name string) bool { return strings.HasPrefix(name, partialPrefix) }
@@ -172,13 +176,15 @@ func (s *seeder) copyEntry(from, to string) error {
 	if err != nil {
 		return err
 	}
-	switch info.Mode().Type() {
+	mode := info.Mode()
+	switch mode.Type() {
 	case fs.ModeSymlink:
 		var target string
 		if target, err = fs.ReadLink(s.from, from); err == nil {
 			err = s.volume.Symlink(target, to)
 		}
 	case fs.ModeDir:
+		mode |= s.dirBits
 		if err = s.volume.Mkdir(to, 0o700); err == nil {
 			err = s.copyDir(from, to)
 		}
@@ -188,10 +194,10 @@ func (s *seeder) copyEntry(from, to string) error {
 	if err == nil {
 		err = s.volume.Lchown(to, int(statOf(info).Uid), int(statOf(info).Gid))
 	}
-	if err != nil || info.Mode().Type() == fs.ModeSymlink {
+	if err != nil || mode.Type() == fs.ModeSymlink {
 		return err
 	}
-	return errors.Join(s.volume.Chmod(to, info.Mode()), s.volume.Chtimes(to, info.ModTime(), info.ModTime()))
+	return errors.Join(s.volume.Chmod(to, mode), s.volume.Chtimes(to, info.ModTime(), info.ModTime()))
 }
 
 func (s *seeder) copyFile(from, to string) error {
@@ -252,12 +258,9 @@ func (s *seeder) removePartial() error {
 			}
 		}
 	}
-	if errors.Is(err, unix.ENOTEMPTY) { // its maker has added an entry meanwhile
-		return fs.ErrExist
-	}
 	return err
 }
 
 func (s *seeder) setOwner() error {
-	return errors.Join(s.volume.Chown(".", s.uid, s.gid), s.volume.Chmod(".", s.mode))
+	return errors.Join(s.volume.Chown(".", s.uid, s.gid), s.volume.Chmod(".", s.mode|s.dirBits))
 }

@@ -71,6 +71,9 @@ func (j *openJob) runs(t *work.Task, o *work.Outcome) {
 		j.Running++
 		j.tellOf(t, "started", "")
 	}
+	if len(o.Ports) > 0 { // they change only for the exposed ports of an image, with format 0.13
+		t.Ports = o.Ports
+	}
 	if j.noteOutOfMemory(t, o); t.Cause == work.Task_NONE {
 		t.Reason = o.Reason
 	}
