@@ -19,7 +19,7 @@ var errImageIDs = fmt.Errorf("the ids from %d to %d are reserved for the users o
 func (t *Task) asUser() (*Task, error) {
 	owner := t.Owner
 	switch gid, _ := t.Spec.UserGID(); {
-	case !t.Spec.ChangesUser(owner, t.ByRoot), t.ByRoot && t.Spec.Image != "":
+	case !t.Spec.ChangesUser(owner, t.ByRoot):
 		return t, nil
 	case t.ByRoot:
 		u, err := lookUpUser(&image.Image{Root: "/"}, t.Spec.User)

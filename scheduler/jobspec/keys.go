@@ -34,7 +34,7 @@ func (s *Spec) keys() []key {
 		{"script", script(&s.Script), "in place of a command: a text that begins with #!"},
 		{"image", text(&s.Image, checkImage), "NAME[:TAG] in a registry; an OCI layout, tar or directory in /dc/data"},
 		{"pull-secret", text(&s.PullSecret, policy.CheckSecretName), "a secret with Docker's config.json, for a pull"},
-		{"user", text(&s.User, checkUser), "the name or UID[:GID] that tasks run as; only root may name another user"},
+		{"user", text(&s.User, checkUser), "the name or UID[:GID] of tasks; without an image, only root names others"},
 		{"host", boolean(&s.Host), "run as a plain process of the node, without a sandbox; for administrators"},
 		{"env", s.env(), "environment variables"},
 		{"secrets", s.secrets(), "NAME or FILE=NAME: names in /dc/auth/secrets, as files of /run/secrets"},

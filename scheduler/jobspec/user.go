@@ -41,9 +41,9 @@ func (s *Spec) UserGID() (gid uint32, ok bool) {
 	return uint32(id), err == nil
 }
 
-// ChangesUser tells whether the tasks of a version may have other ids in /dc than their owner.
-// byRoot is the version's.
+// ChangesUser tells whether the tasks of a version must have other ids in /dc than their owner. Those of an image need
+// not. byRoot is the version's.
 func (s *Spec) ChangesUser(owner *work.Owner, byRoot bool) bool {
 	gid, given := s.UserGID()
-	return s.User != "" && byRoot || s.Image == "" && given && gid != owner.GetGid()
+	return s.Image == "" && (s.User != "" && byRoot || given && gid != owner.GetGid())
 }

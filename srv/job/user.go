@@ -19,10 +19,13 @@ func (c *Config) mayBeAnybody(p dc.Principal) bool {
 
 // byRoot tells whether the node is to look up the user of a spec or of its image, and the tasks act as that in /dc.
 func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
+	// The volumes of an image must have one owner for all images of a user, also on workers, where a task acts only as
+	// its job's owner.
+	if spec.Image != "" && slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool { return v.Source != "" }) {
+		return false
+	}
 	if spec.User == "" {
-		// Its volumes must have the same owner on members and on workers, where a task acts only as its job's owner.
-		shared := slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool { return v.Source != "" })
-		return spec.Image != "" && !shared && c.mayBeAnybody(p)
+		return spec.Image != "" && c.mayBeAnybody(p)
 	}
 	return c.mayBeAnybody(p) && checkOwnUser(p, spec) != nil
 }

@@ -43,6 +43,7 @@ func (o *operation) newDirLike(dir *command.DataInode) *command.DataInode {
 
 func copyPermissions(to, from *command.DataInode) {
 	to.Mode, to.Uid, to.Gid, to.Acl = from.Mode, from.Uid, from.Gid, from.Acl
+	to.ImageUid, to.ImageGid = from.ImageUid, from.ImageGid
 }
 
 // narrowPermissions gives a trash the owner of dir, and leaves others only what both allow. Its entries may have been
@@ -58,7 +59,8 @@ func narrowPermissions(trash, dir *command.DataInode) {
 }
 
 func samePermissions(a, b *command.DataInode) bool {
-	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid && bytes.Equal(a.Acl, b.Acl)
+	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid && bytes.Equal(a.Acl, b.Acl) &&
+		a.ImageUid == b.ImageUid && a.ImageGid == b.ImageGid
 }
 
 // newTrash gives dir a trash. The caller sets its age and stores both.
