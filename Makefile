@@ -76,7 +76,7 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 deps-mount:
 	@tests/tools/deps mount
 
-build: ## bin/dcd, bin/dcctl, bin/dc-shim and bin/dc-s3, static, with version and commit
+build: ## bin/dcd, bin/dcctl, bin/dc-shim, bin/dc-s3 and bin/dc-ingress, static, with version and commit
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
 	$(S3_BUILD) -o '$(CURDIR)/bin/' .
 

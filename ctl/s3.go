@@ -6,30 +6,19 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
-	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
-	"syscall"
-	"time"
 
 	"missingos/srv/s3state"
 )
 
-const (
-	s3Job          = "s3"
-	s3StartTimeout = time.Minute // for each further task to become ready
-
-	// The parent of a task is dc-shim, so each node finds the dc-s3 that is installed beside its daemon.
-	s3Spec = `#!/bin/sh
+const s3Spec = `#!/bin/sh
 #dc name=s3 type=system host=true constraints=role!=worker cpu=0.25 memory=1G
 #dc ports=%[1]s=%[2]d health.tcp=%[1]s health.interval=1s update.healthy=1s
-parent=$(readlink /proc/$PPID/exe) && PATH=${parent%%/*}:$PATH
+%[5]s
 exec dc-s3 --mount "$DC_ROOT" --address "$DC_ADDRESS" --port "$PORT_%[3]s" --name "$DC_NODE.node.dc"%[4]s
 `
-)
 
 var hostForm = regexp.MustCompile(`^[A-Za-z0-9.:-]+$`)
 
@@ -70,26 +59,17 @@ func s3Commands() []*Command {
 
 // An s3Call is one run of a verb of `dcctl s3`.
 type s3Call struct {
-	*Env
+	endpoint
 	state s3state.State
 	opts  any
 	args  []string
 }
 
-// s3Run checks the number of arguments, finds the mount, and lets Ctrl-C end a verb that waits for it.
 func s3Run(arguments int, run func(context.Context, s3Call) error) func(context.Context, *Env, any, []string) error {
-	return func(ctx context.Context, env *Env, opts any, args []string) error {
-		if len(args) != arguments {
-			return usagef("wrong number of arguments")
-		}
-		return until(ctx, func() error {
-			mount, err := env.mount()
-			if err != nil {
-				return err
-			}
-			return run(ctx, s3Call{env, s3state.State{Mount: mount}, opts, args})
+	return endpointRun("s3", "the S3 endpoint", arguments,
+		func(ctx context.Context, e endpoint, opts any, args []string) error {
+			return run(ctx, s3Call{e, s3state.State{Mount: e.root}, opts, args})
 		})
-	}
 }
 
 func s3Flags(fs *flag.FlagSet) any {
@@ -114,10 +94,8 @@ func (o *s3Options) spec() string {
 	for _, name := range o.names {
 		flags += " --name=" + name
 	}
-	return fmt.Sprintf(s3Spec, scheme, o.port, strings.ToUpper(scheme), flags)
+	return fmt.Sprintf(s3Spec, scheme, o.port, strings.ToUpper(scheme), flags, findProgram)
 }
-
-func (c s3Call) path(below string) string { return filepath.Join(c.state.Mount, below) }
 
 // prepare makes the state's directories, which must be root's.
 func (c s3Call) prepare() error {
@@ -135,19 +113,13 @@ func startS3(ctx context.Context, c s3Call) error {
 	if err := c.prepare(); err != nil {
 		return err
 	}
-	if err := c.checkPort(o.port); err != nil {
+	if err := c.checkPort("port", o.port); err != nil {
 		return err
 	}
 	if err := c.state.CreateAuthority(); err != nil {
 		return err
 	}
-	env := *c.Env
-	env.Stdin = strings.NewReader(o.spec())
-	dir, err := env.submit(ctx, "-")
-	if err != nil {
-		return err
-	}
-	if err := c.awaitReady(ctx, dir); err != nil {
+	if err := c.start(ctx, o.spec()); err != nil {
 		return err
 	}
 	// The spec differs from that of release 0.12, so no task that cannot decrypt is left by now.
@@ -162,79 +134,12 @@ func startS3(ctx context.Context, c s3Call) error {
 	return printS3Status(ctx, c)
 }
 
-// checkPort refuses a port that is taken on this machine. The tasks of a local cluster share their port, and would
-// also share it with those of another cluster.
-func (c s3Call) checkPort(port int) error {
-	if _, err := os.Stat(c.path("svc/" + s3Job)); err == nil {
-		return nil
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
-	if err == nil {
-		return l.Close()
-	} else if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("port %d is in use on this machine; choose another with --port", port)
-	}
-	return nil
-}
-
-// awaitReady waits until all tasks run the new spec. Unlike `job run --wait`, it gives up on tasks that keep failing.
-func (c s3Call) awaitReady(ctx context.Context, dir string) error {
-	defer c.showLine("")
-	var first jobStatus
-	if err := readStatus(dir+"/status", &first); err != nil {
-		return err
-	}
-	for s, best, since := first, 0, time.Now(); ctx.Err() == nil; time.Sleep(lookEvery) {
-		if err := readStatus(dir+"/status", &s); err != nil {
-			return err
-		}
-		if done := s.Ready - s.Outdated; done > best {
-			best, since = done, time.Now()
-		}
-		c.showLine(s.String())
-		switch {
-		case s.Version != first.Version || s.Update == "halted" || time.Since(since) > s3StartTimeout:
-			return fmt.Errorf("the endpoint has not started on all nodes; see `dcctl job logs s3`\n%s",
-				strings.TrimSpace(whyOf(dir)))
-		case s.Ready > 0 && s.Ready == s.Desired && s.Outdated == 0:
-			return nil
-		}
-	}
-	return ctx.Err()
-}
-
-func stopS3(_ context.Context, c s3Call) error {
-	dir := c.path("jobs/" + s3Job)
-	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err := tellJob(dir, "stop"); err != nil {
-		return err
-	}
-	return (<-awaitEnd(dir)).err
-}
+func stopS3(_ context.Context, c s3Call) error { return c.stop() }
 
 func printS3Status(_ context.Context, c s3Call) error {
-	t := &table{columns: []string{"node", "url"}}
-	for _, scheme := range []string{"https", "http"} {
-		text, err := os.ReadFile(c.path("svc/" + s3Job + ":" + scheme))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		for line := range strings.Lines(string(text)) {
-			if words := strings.Fields(line); len(words) >= 3 {
-				t.rows = append(t.rows, []string{words[2], scheme + "://" + words[0]})
-			}
-		}
-	}
-	if len(t.rows) == 0 {
-		return errors.New("the S3 endpoint is not ready on any node; run `dcctl s3 start`, or see `dcctl job ps s3`")
-	}
-	var job struct{ Owner int }
-	if err := readStatus(c.path("jobs/"+s3Job+"/status"), &job); err != nil {
+	t, err := c.urls()
+	if err != nil {
 		return err
-	} else if job.Owner != 0 {
-		return fmt.Errorf("the service s3 is a job of uid %d, and not the S3 endpoint", job.Owner)
 	}
 	return t.print(c.Stdout, c.JSON)
 }

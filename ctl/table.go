@@ -25,12 +25,16 @@ func (e *Env) readTable(path string) (*table, error) {
 		return nil, err
 	}
 	text, err := os.ReadFile(path)
-	heading, rest, _ := strings.Cut(string(text), "\n")
+	return parseTable(string(text)), err
+}
+
+func parseTable(text string) *table {
+	heading, rest, _ := strings.Cut(text, "\n")
 	t := &table{columns: strings.Fields(strings.TrimPrefix(heading, "#"))}
 	for line := range strings.Lines(rest) {
 		t.rows = append(t.rows, strings.SplitN(strings.TrimSuffix(line, "\n"), " ", len(t.columns)))
 	}
-	return t, err
+	return t
 }
 
 func (e *Env) printTable(path string) error {

@@ -166,9 +166,10 @@ func (p *Process) mounts() []specs.Mount {
 	if p.GPUs {
 		fromHost = append(fromHost, shim.GPUDevices()...)
 	}
-	ownResolver := p.PrivateNetwork && p.Resolver != nil // the sandbox has that even if the host has none
+	// The sandbox has these even if the host has none.
+	own := map[string]bool{shim.ResolverPath: p.PrivateNetwork && p.Resolver != nil, "/etc/hosts": p.Hosts != nil}
 	for _, path := range fromHost {
-		if info, err := os.Stat(path); err == nil && !info.IsDir() || path == shim.ResolverPath && ownResolver {
+		if info, err := os.Stat(path); err == nil && !info.IsDir() || own[path] {
 			shared = append(shared, path)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/driver/shim"
 )
 
 // Files in the directory of a task with a private network.
@@ -30,7 +31,7 @@ func (t *Task) ListenPort(at int) int {
 // StartProxy starts the proxy of a task's private network, outside of its sandbox and beside its shim. The descriptor 3
 // of the proxy is the listener for [Process.DialProxy], and files follow it. The caller must wait for the process.
 func (p *Process) StartProxy(env []string, files []*os.File) (*os.Process, error) {
-	l, err := atProxySocket(p, net.ListenUnix)
+	l, err := atSocket(p, proxyFile, net.ListenUnix)
 	if err != nil {
 		return nil, err
 	}
@@ -85,18 +86,25 @@ func (p *Process) reapProxy() {
 }
 
 // DialProxy connects to the proxy that this daemon or an earlier one has started.
-func (p *Process) DialProxy() (*net.UnixConn, error) {
-	return atProxySocket(p, func(network string, at *net.UnixAddr) (*net.UnixConn, error) {
+func (p *Process) DialProxy() (*net.UnixConn, error) { return p.dialSocket(proxyFile) }
+
+// DialInWorkDir connects to a socket that a task without a sandbox has made in its working directory.
+func (p *Process) DialInWorkDir(name string) (*net.UnixConn, error) {
+	return p.dialSocket(shim.WorkDir + "/" + name)
+}
+
+func (p *Process) dialSocket(name string) (*net.UnixConn, error) {
+	return atSocket(p, name, func(network string, at *net.UnixAddr) (*net.UnixConn, error) {
 		return net.DialUnix(network, nil, at)
 	})
 }
 
-// atProxySocket names the socket by way of a descriptor, since its path may be too long for an address.
-func atProxySocket[T any](p *Process, use func(string, *net.UnixAddr) (*T, error)) (*T, error) {
+// atSocket names a socket in the task's directory by way of a descriptor, since its path may be too long.
+func atSocket[T any](p *Process, name string, use func(string, *net.UnixAddr) (*T, error)) (*T, error) {
 	dir, err := os.Open(p.dir)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
-	return use("unix", &net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), proxyFile)})
+	return use("unix", &net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)})
 }

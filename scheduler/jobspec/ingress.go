@@ -140,3 +140,14 @@ func (p *parser) checkIngress() error {
 	}
 	return nil
 }
+
+// NamedSecrets are all secrets that the submitter must be allowed to use: those of the tasks and of the routes.
+func (s *Spec) NamedSecrets() []string {
+	names := slices.Clone(s.Secrets)
+	for _, r := range s.Ingress {
+		if r.Secret != "" && !slices.Contains(names, r.Secret) {
+			names = append(names, r.Secret)
+		}
+	}
+	return names
+}

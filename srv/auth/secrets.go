@@ -9,6 +9,7 @@ import (
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
+	"missingos/srv/pki"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -137,6 +138,8 @@ func (s *Service) Secrets(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 	switch {
 	case !p.Daemon():
 		return nil, dc.Errorf(dc.Denied, op, "", "only a node's daemon may ask for secrets")
+	case len(req.Check) > 0 && req.Ingress:
+		return s.deliverToIngress(ctx, l, p.Node, req)
 	case len(req.Check) > 0:
 		return &dcpb.AuthSecretsReply{}, l.view(ctx, func(r storage.Reader) error {
 			_, err := unsealFor(r, req.Owner, req.Check)
@@ -185,6 +188,26 @@ func (s *Service) deliver(ctx context.Context, l *leader, node dc.NodeID, req *d
 		return err
 	})
 	return values, err
+}
+
+// deliverToIngress gives a full member that runs the ingress the secrets that a user may use.
+func (s *Service) deliverToIngress(ctx context.Context, l *leader, node dc.NodeID, req *dcpb.AuthJobRequest) (
+	*dcpb.AuthSecretsReply, error,
+) {
+	placed, err := s.cfg.Placed(dc.WithPrincipal(ctx, dc.System(0)), node)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(placed, func(p *work.Placed) bool {
+		return p.Job == req.Job && pki.Job{Name: p.Name, UID: p.Owner.GetUid(), Host: p.Host}.IsIngress()
+	}) {
+		return nil, dc.Errorf(dc.Denied, "", "", "the ingress is not placed on node %s", node)
+	}
+	reply := &dcpb.AuthSecretsReply{}
+	return reply, l.view(ctx, func(r storage.Reader) (err error) {
+		reply.Values, err = unsealFor(r, req.Owner, req.Check)
+		return err
+	})
 }
 
 // unsealFor gives the values of secrets that a user may give to jobs.

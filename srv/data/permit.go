@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/keydir"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -215,7 +216,8 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		}
 		if c.reserved(at.path) || c.reserved(name) {
 			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
-				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So is /dc/%s", jobsPath, s3state.Dir)
+				"/dc/%s is closed to workers; use /dc/jobs and /dc/log. So are /dc/%s and /dc/%s",
+				jobsPath, s3state.Dir, keydir.Ingress)
 		}
 		switch {
 		case at.closed != nil:
@@ -249,11 +251,12 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		"the file and its directory have been removed, so only its owner can still use it here")
 }
 
-// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3.
-// Lookups pass, as under a rule, and so does root's count of the whole tree.
+// reserved tells whether a caller on a worker would read, list or change something of jobsPath or of the keys of S3
+// and the ingress. Lookups pass, as under a rule, and so does root's count of the whole tree.
 func (c *accessCheck) reserved(name string) bool {
 	a := c.access
-	return onWorker(c.p) && (policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir)) &&
+	return onWorker(c.p) &&
+		(policy.Within(name, jobsPath) || policy.Within(name, s3state.Dir) || policy.Within(name, keydir.Ingress)) &&
 		(a.Want&file.MayWrite != 0 || a.Name == "" && a.Want&(file.MayRead|file.MayExec) != 0)
 }
 

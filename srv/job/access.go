@@ -149,13 +149,14 @@ func (c *Config) admitConfigure(p dc.Principal, changes bool) error {
 	return c.Auth.Authorize(p, dc.VerbWrite, ctl)
 }
 
-// admitControl checks a line of a ctl file. host is the job's name if the line runs a spec without a sandbox.
-func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control) (host string, err error) {
+// admitControl checks a line of a ctl file. If the line starts tasks, it returns their job and spec.
+func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control) (
+	j *work.Job, _ *jobspec.Spec, err error,
+) {
 	const op = "job.control"
 	if c == nil {
-		return "", dc.Errorf(dc.Invalid, op, "", "the request has no command")
+		return nil, nil, dc.Errorf(dc.Invalid, op, "", "the request has no command")
 	}
-	var j *work.Job
 	var version *work.Version
 	read := func(rd storage.Reader) error {
 		if j = job.ByID(rd, c.Job); j != nil {
@@ -168,31 +169,28 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 		err = t.replica.View(ctx, read)
 	}
 	if err == nil && j == nil && c.Verb == work.Control_FORGET && c.Task == nil {
-		return "", nil // this request may have removed it, and then gets its stored result
+		return nil, nil, nil // this request may have removed it, and then gets its stored result
 	}
 	if err != nil || j == nil {
-		return "", cmp.Or(err, error(dc.Errorf(dc.NotFound, op, "", "the job is gone")))
+		return nil, nil, cmp.Or(err, error(dc.Errorf(dc.NotFound, op, "", "the job is gone")))
 	}
 	file := controlFile(c, j)
 	if err := cmp.Or(t.cfg.Auth.Authorize(p, dc.VerbWrite, file), checkOwner(p, j.Name, j.Owner)); err != nil {
-		return "", err
+		return nil, nil, err
 	}
 	if version == nil || p.UID != 0 && p.UID != j.Owner.GetUid() { // the state machine refuses a stranger
-		return "", nil
+		return nil, nil, nil
 	}
 	spec, err := jobspec.ParseKept(version.Spec, version.Sbatch)
 	if err != nil {
-		return "", nil // it cannot run, and its file why says so
+		return nil, nil, nil // it cannot run, and its file why says so
 	}
 	err = cmp.Or(t.admitRerun(ctx, p, c, j.Name, spec),
 		t.cfg.checkWithdrawn(submissionOf(j.Owner, version, spec)))
 	if err != nil {
-		return "", dc.Wrap(err, op, j.Name)
+		return nil, nil, dc.Wrap(err, op, j.Name)
 	}
-	if spec.Host {
-		host = j.Name
-	}
-	return host, nil
+	return j, spec, nil
 }
 
 // admitRerun checks a line that starts tasks of a spec which was accepted earlier.

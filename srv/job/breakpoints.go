@@ -24,7 +24,7 @@ type Breakpoints interface {
 func (s *Service) AdmitBreakpoints(ctx context.Context, h *dcpb.Header, id uint64) (*work.Job, dc.Principal, error) {
 	t, p, err := s.admit("job.breakpoints", h)
 	if err == nil {
-		_, err = t.admitControl(ctx, p, &work.Control{Job: id, Verb: work.Control_PAUSE})
+		_, _, err = t.admitControl(ctx, p, &work.Control{Job: id, Verb: work.Control_PAUSE})
 	}
 	var j *work.Job
 	if err == nil {

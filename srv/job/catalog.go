@@ -123,7 +123,8 @@ func (c *Catalog) digestLocked(j *scheduler.Job) uint64 {
 }
 
 func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
-	s, now := &dcpb.SvcService{Name: j.Name, Uid: j.Owner.GetUid()}, time.Now()
+	s, now := &dcpb.SvcService{Name: j.Name, Uid: j.Owner.GetUid(), Job: j.Id}, time.Now()
+	addRoutes(s, j.Versions[j.Version], -1)
 	for _, p := range j.Versions[j.Version].ServicePorts() {
 		s.Ports = append(s.Ports, p.Name)
 	}
@@ -132,7 +133,7 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 			continue
 		}
 		n, v := c.t.broker.Cell.Node(task.Node), j.Versions[task.Version]
-		ports := v.TaskPorts(task.Ports)
+		ports, first := v.TaskPorts(task.Ports), len(s.Endpoints)
 		for i, p := range ports[:min(len(ports), len(task.Ports))] {
 			if v.UsesImagePorts() && !slices.Contains(s.Ports, p.Name) {
 				s.Ports = append(s.Ports, p.Name)
@@ -143,6 +144,7 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 				Published: publishedAt(n, v, task, p.Name),
 			})
 		}
+		addRoutes(s, v, first)
 	}
 	return s
 }

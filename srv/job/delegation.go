@@ -142,13 +142,14 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 			return dc.Errorf(dc.KindOf(err), "", "", "image: %w", err)
 		}
 	}
-	if len(spec.Secrets) == 0 {
+	secrets := spec.NamedSecrets()
+	if len(secrets) == 0 {
 		return nil
 	}
-	if err := checkSecrets(c.Auth, by, spec.Secrets); err != nil {
+	if err := checkSecrets(c.Auth, by, secrets); err != nil {
 		return err
 	}
-	return c.CheckSecrets(ctx, policy.Subject(by.Principal), spec.Secrets)
+	return c.CheckSecrets(ctx, policy.Subject(by.Principal), secrets)
 }
 
 func (c *Config) checkPriority(p dc.Principal, spec *jobspec.Spec) error {

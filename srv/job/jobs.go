@@ -78,6 +78,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err := cmp.Or(t.admitName(ctx, p, c), t.admitMemoryLimit(ctx, p.UID, spec)); err != nil {
 		return nil, err
 	}
+	if err := t.checkRoutes(name, p.UID, spec); err != nil {
+		return nil, err
+	}
 	if err := t.digestSubject(c); err != nil {
 		return nil, err
 	}
@@ -143,6 +146,11 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 		return nil, err
 	}
 	sub.Version.Near = s.cfg.locate(ctx, sub.who, sub.spec)
+	release, err := sub.term.claimRoutes(ctx, sub.Name, sub.who.UID, sub.spec)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	res, err := sub.term.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}})
 	if sub.spec.Host {
 		s.cfg.auditHost(sub.who, cmp.Or(res.GetName(), sub.Name), err)
@@ -211,16 +219,21 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 	if err := s.cfg.checkFreeze(r.Control.GetFreeze()); err != nil {
 		return nil, err
 	}
-	host, err := t.admitControl(ctx, p, r.Control)
+	j, spec, err := t.admitControl(ctx, p, r.Control)
 	if err == nil {
 		err = s.cfg.prepareBreakpoints(ctx, p, r.Control)
 	}
 	if err != nil {
 		return nil, err
 	}
+	release, err := t.claimRoutes(ctx, j.GetName(), j.GetOwner().GetUid(), spec)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: r.Control}})
-	if host != "" {
-		s.cfg.auditHost(p, host, err)
+	if spec != nil && spec.Host {
+		s.cfg.auditHost(p, j.Name, err)
 	}
 	return &dcpb.JobsText{}, err
 }

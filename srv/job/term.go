@@ -32,6 +32,7 @@ type term struct {
 	abandon         context.CancelCauseFunc
 	changed, litter chan struct{} // hold a token when there may be something to plan, to purge
 	reports         chan report
+	claiming        chan struct{} // holds a token from the check of a spec's routes until it is proposed
 	newScratch      chan struct{} // holds a token when scratches has grown
 
 	inbox struct {
@@ -59,6 +60,7 @@ func newTerm(cfg *Config, r replica.Replica) *term {
 	t := &term{
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
+		claiming:   make(chan struct{}, 1),
 		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{}, unjudged: map[uint64]struct{}{},
 		volumeWaits: map[uint64]volumeWait{},
 	}

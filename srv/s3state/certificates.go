@@ -47,7 +47,7 @@ func (s State) CreateAuthority() error {
 		return err
 	}
 	block := &pem.Block{Type: sealedKey}
-	if block.Bytes, err = s.seal(key); errors.Is(err, ErrCannotSeal) {
+	if block.Bytes, err = s.dir().Seal(key); errors.Is(err, ErrCannotSeal) {
 		block = &pem.Block{Type: plainKey, Bytes: key}
 	} else if err != nil {
 		return err
@@ -57,14 +57,14 @@ func (s State) CreateAuthority() error {
 		publish = os.Rename
 	}
 	text := append(publicPEM(fresh), pem.EncodeToMemory(block)...)
-	if err := s.write(s.Path(authorityFile), text, 0o600, publish); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := s.dir().Write(s.Path(authorityFile), text, 0o600, publish); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	authority, err := s.keyPair(authorityFile)
 	if err != nil {
 		return err
 	}
-	return s.write(filepath.Join(s.Mount, PublicAuthority), publicPEM(authority), 0o644, os.Rename)
+	return s.dir().Write(filepath.Join(s.Mount, PublicAuthority), publicPEM(authority), 0o644, os.Rename)
 }
 
 // ServerCertificate gives the operator's certificate, or else a new one for these host names and addresses.
@@ -91,12 +91,12 @@ func (s State) ServerCertificate(hosts []string) (*tls.Certificate, error) {
 }
 
 func (s State) keyPair(name string) (*tls.Certificate, error) {
-	text, err := s.read(name)
+	text, err := s.dir().Read(name)
 	if err != nil {
 		return nil, err
 	}
 	var pair tls.Certificate
-	if text, err = convertKey(text, sealedKey, plainKey, s.unseal); err == nil {
+	if text, err = convertKey(text, sealedKey, plainKey, s.dir().Unseal); err == nil {
 		pair, err = tls.X509KeyPair(text, text)
 	}
 	if err != nil {
@@ -120,7 +120,7 @@ func convertKey(text []byte, from, to string, convert func([]byte) ([]byte, erro
 }
 
 func (s State) authorityIsPlain() (bool, error) {
-	text, err := s.read(authorityFile)
+	text, err := s.dir().Read(authorityFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
@@ -128,14 +128,14 @@ func (s State) authorityIsPlain() (bool, error) {
 }
 
 func (s State) sealAuthority() error {
-	text, err := s.read(authorityFile)
+	text, err := s.dir().Read(authorityFile)
 	if err != nil || !bytes.Contains(text, []byte(plainKey)) {
 		return err
 	}
-	if text, err = convertKey(text, plainKey, sealedKey, s.seal); err != nil {
+	if text, err = convertKey(text, plainKey, sealedKey, s.dir().Seal); err != nil {
 		return err
 	}
-	return s.write(s.Path(authorityFile), text, 0o600, os.Rename)
+	return s.dir().Write(s.Path(authorityFile), text, 0o600, os.Rename)
 }
 
 // issue makes a key and its certificate, which is self-signed without an authority.

@@ -105,7 +105,7 @@ func (s State) NewKey(u User) (Key, error) {
 func (s State) storeKey(k Key, seal bool, publish func(from, to string) error) (err error) {
 	stored := storedKey{Key: k, UserID: k.userID}
 	if seal {
-		if stored.Sealed, err = s.seal([]byte(k.Secret)); err != nil {
+		if stored.Sealed, err = s.dir().Seal([]byte(k.Secret)); err != nil {
 			return err
 		}
 		stored.Secret = ""
@@ -114,7 +114,7 @@ func (s State) storeKey(k Key, seal bool, publish func(from, to string) error) (
 	if err != nil {
 		return err
 	}
-	return s.write(s.Path(keysDir, k.ID), append(text, '\n'), 0o600, publish)
+	return s.dir().Write(s.Path(keysDir, k.ID), append(text, '\n'), 0o600, publish)
 }
 
 // Key reads a key with its secret. The error is fs.ErrNotExist if there is none with that id, which may be any text.
@@ -122,7 +122,7 @@ func (s State) Key(id string) (Key, error) {
 	k, err := s.storedKey(id)
 	if err == nil && k.Secret == "" {
 		var secret []byte
-		secret, err = s.unseal(k.Sealed)
+		secret, err = s.dir().Unseal(k.Sealed)
 		k.Secret = string(secret)
 	}
 	return k.Key, err
@@ -132,7 +132,7 @@ func (s State) storedKey(id string) (k storedKey, _ error) {
 	if !keyForm.MatchString(id) {
 		return k, fs.ErrNotExist
 	}
-	text, err := s.read(keysDir, id)
+	text, err := s.dir().Read(keysDir, id)
 	if err == nil && (json.Unmarshal(text, &k) != nil || k.ID != id || k.Secret == "" && k.Sealed == nil) {
 		err = fmt.Errorf("%s is damaged; remove it", s.Path(keysDir, id))
 	}

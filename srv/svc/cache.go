@@ -30,9 +30,10 @@ type Cluster interface {
 // A Cache is a node's copy of the services that it needs. It keeps the last state while the leader cannot be reached.
 // The services that it returns are shared and must not be changed.
 type Cache struct {
-	cluster Cluster
-	all     bool
-	reopen  chan struct{} // has a token when the stream lacks a wanted name
+	cluster    Cluster
+	all        bool
+	onlyRouted bool          // with all: it keeps only the services that have routes
+	reopen     chan struct{} // has a token when the stream lacks a wanted name
 
 	mu       sync.Mutex
 	services map[string]*dcpb.SvcService // with all, only those that exist
@@ -204,7 +205,7 @@ func (c *Cache) store(reply *dcpb.SvcWatchReply, seen map[string]bool) {
 			seen[s.Name] = true
 		}
 		switch {
-		case c.all && s.Gone:
+		case c.all && s.Gone, c.onlyRouted && len(s.Routes) == 0:
 			delete(c.services, s.Name)
 		case (c.all || c.wanted[s.Name] != nil) && !proto.Equal(s, c.services[s.Name]):
 			c.services[s.Name] = s

@@ -24,6 +24,7 @@ const nodes = 3
 type bench struct {
 	time    time.Duration // of one measurement
 	only    []string
+	bin     string // where the programs are
 	tmp     string // on the disk that the cluster is on
 	cluster *local.Cluster
 	table   table
@@ -44,6 +45,7 @@ func run() (err error) {
 	flag.StringVar(&dcd, "bin", "bin", "where dcd is")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(sectionNames(), ","))
 	flag.Parse()
+	b.bin = dcd
 	if only != "" {
 		b.only = strings.Split(only, ",")
 	}
@@ -116,6 +118,7 @@ var sections = []section{
 	{"mapreduce", wordCounts},
 	{"xargs", xargsRates},
 	{"network", privateNetworks},
+	{"ingress", ingressRates},
 	{"proc", processList},
 	{"trace", tracing},
 	{"debug", debugging},

@@ -271,6 +271,7 @@ func (f *workerFiles) changes() {
 func (f *workerFiles) jobsDir() {
 	f.reservedDir(file.JobsDir)
 	f.reservedDir(".dc-s3")
+	f.reservedDir(".dc-ingress")
 }
 
 func (f *workerFiles) reservedDir(reserved string) {

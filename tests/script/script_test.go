@@ -95,6 +95,7 @@ var builders = map[string][]string{
 	"golocker": {"go", "build", "-o", "FILE", "testdata/lib/locker.go"},
 	"clocker":  {"gcc", "-o", "FILE", "testdata/lib/locker.c"},
 
+	"dc-ingress":   {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../../cmd/dc-ingress"},
 	"testregistry": {"go", "build", "-ldflags=-s -w", "-o", "FILE", "../internal/registry/testregistry"},
 }
 

@@ -164,7 +164,10 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 		setup.Ingress = append(setup.Ingress, t.ListenPort(s.Port(r.Port)))
 	}
 	if s.Egress {
-		setup.Egress = &proxy.Egress{UID: int(t.Owner.Uid), GID: int(t.Owner.Gid), ResolverFile: n.cfg.ResolverFile}
+		setup.Egress = &proxy.Egress{ResolverFile: n.cfg.ResolverFile}
+		if !t.ByRoot || s.Image == "" { // otherwise the ids may be the image's, which mean nothing on the host
+			setup.Egress.UID, setup.Egress.GID = int(t.Owner.Uid), int(t.Owner.Gid)
+		}
 	}
 	return setup
 }

@@ -24,17 +24,25 @@ type identity struct {
 }
 
 func (p *proxy) setIdentityLocked(c *Credential) error {
+	id, err := parseCredential(p.Cluster, c)
+	if err == nil {
+		p.identity = id
+	}
+	return err
+}
+
+func parseCredential(cluster string, c *Credential) (*identity, error) {
 	if len(c.Seed) != ed25519.SeedSize {
-		return errors.New("the daemon has sent a key of an unknown kind")
+		return nil, errors.New("the daemon has sent a key of an unknown kind")
 	}
 	id := &identity{
-		cluster: p.Cluster, clockOffset: c.ClockOffset,
+		cluster: cluster, clockOffset: c.ClockOffset,
 		own: tls.Certificate{Certificate: [][]byte{c.Certificate}, PrivateKey: ed25519.NewKeyFromSeed(c.Seed)},
 	}
 	for _, der := range c.Authorities {
 		authority, err := x509.ParseCertificate(der)
 		if err != nil {
-			return fmt.Errorf("the authority's certificate: %w", err)
+			return nil, fmt.Errorf("the authority's certificate: %w", err)
 		}
 		id.authorities = append(id.authorities, authority)
 	}
@@ -43,10 +51,10 @@ func (p *proxy) setIdentityLocked(c *Credential) error {
 		id.job, err = pki.VerifyJob(leaf, id.authorities, id.cluster, leaf.NotBefore)
 	}
 	if err != nil {
-		return fmt.Errorf("the job's certificate: %w", err)
+		return nil, fmt.Errorf("the job's certificate: %w", err)
 	}
-	p.identity, id.own.Leaf = id, leaf
-	return nil
+	id.own.Leaf = leaf
+	return id, nil
 }
 
 func (p *proxy) awaitIdentity() (id *identity, err error) {

@@ -108,6 +108,10 @@ type Update struct {
 	Credential *Credential `json:",omitempty"`
 	Service    *Service    `json:",omitempty"`
 	Verdict    *Verdict    `json:",omitempty"`
+
+	// Only the ingress gets these.
+	Routes      *Routes      `json:",omitempty"`
+	Certificate *Certificate `json:",omitempty"`
 }
 
 // A Credential is the job's identity. Keys and certificates are in DER.

@@ -50,6 +50,17 @@ func (c *Client) CheckSecrets(ctx context.Context, user uint32, names []string) 
 	})
 }
 
+// IngressSecret fetches a value that a user has named in a route, for the ingress, which must be placed on this node.
+func (c *Client) IngressSecret(ctx context.Context, job uint64, user uint32, name string) (value []byte, err error) {
+	err = c.Query(c.asDaemon(ctx), func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
+		reply, err := s.Secrets(ctx,
+			&dcpb.AuthJobRequest{Header: h, Job: job, Owner: user, Check: []string{name}, Ingress: true})
+		value = reply.GetValues()[name]
+		return err
+	})
+	return value, err
+}
+
 // Secrets fetches the values for a job that is placed on this node. It asks as the daemon.
 func (c *Client) Secrets(ctx context.Context, job uint64, version uint32) (values map[string][]byte, err error) {
 	err = c.Query(c.asDaemon(ctx), func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {

@@ -36,6 +36,9 @@ func (b *set) networkTree() tree.Tree {
 			},
 		})
 		b.tasks.Extend(networks.Extension())
+		if !env.Worker {
+			b.tasks.Extend(networks.IngressExtension(b.ingressConfig(env)))
+		}
 		return tree.Parts{Close: func(context.Context) error { networks.Close(); return nil }}, nil
 	}}
 }

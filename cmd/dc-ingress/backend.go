@@ -1,0 +1,314 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/proxy"
+)
+
+// Requests go to tasks in HTTP/1.1. http.Transport hands each of them to two more goroutines, so here the goroutine of
+// the request writes it and reads the response itself.
+
+const (
+	dialTimeout      = 2 * time.Second
+	handshakeTimeout = 3 * time.Second // with the proxy of a private task
+	answerTimeout    = time.Minute     // from the end of a request to the header of its response
+	// silenceTimeout is how long a node may leave a request without a body unacknowledged.
+	silenceTimeout = 3 * time.Second
+
+	maxIdle     = 256 // connections to one task
+	idleFor     = 30 * time.Second
+	maxInterims = 8 // responses 1xx before the final one
+)
+
+// keepAlive notices a node that has died while a request waits for it.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 5}
+
+type backendKey struct {
+	address string
+	private bool
+	job     uint64
+}
+
+// A backend is a port of a task.
+type backend struct {
+	backendKey
+	avoidUntil atomic.Pointer[time.Time]
+
+	mu      sync.Mutex
+	idle    []*connection // the one that was used last is last
+	expiry  *time.Timer   // nil while none is set
+	retired bool
+}
+
+type connection struct {
+	backend *backend
+	socket  *net.TCPConn
+	raw     syscall.RawConn
+	stream  net.Conn         // the socket, or TLS on it
+	limit   io.LimitedReader // between stream and in, for the header
+	in      *bufio.Reader
+	out     *bufio.Writer
+
+	unacknowledged time.Duration // as it is set on the socket
+	idleSince      time.Time
+}
+
+func (b *backend) dial(ctx context.Context, client *proxy.Client) (*connection, error) {
+	if b.private && client == nil {
+		return nil, errors.New("the ingress has no certificate on this node yet")
+	}
+	socket, err := (&net.Dialer{Timeout: dialTimeout, KeepAliveConfig: keepAlive}).DialContext(ctx, "tcp", b.address)
+	if err != nil {
+		return nil, err
+	}
+	c := &connection{backend: b, socket: socket.(*net.TCPConn), stream: socket}
+	if c.raw, err = c.socket.SyscallConn(); err == nil && b.private {
+		c.stream, err = client.Handshake(socket, b.job, handshakeTimeout)
+	}
+	if err != nil {
+		socket.Close()
+		return nil, err
+	}
+	c.limit.R = c.stream
+	c.in, c.out = bufio.NewReader(&c.limit), bufio.NewWriter(c.stream)
+	return c, nil
+}
+
+// takeIdle returns a connection that the task has neither closed nor written to, or nil.
+func (b *backend) takeIdle() *connection {
+	for {
+		b.mu.Lock()
+		last := len(b.idle) - 1
+		if last < 0 {
+			b.mu.Unlock()
+			return nil
+		}
+		c := b.idle[last]
+		b.idle = slices.Delete(b.idle, last, last+1)
+		b.mu.Unlock()
+		if c.isQuiet() {
+			return c
+		}
+		c.close()
+	}
+}
+
+func (c *connection) isQuiet() (quiet bool) {
+	_ = c.raw.Control(func(fd uintptr) {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		quiet = n == 0 && err == nil
+	})
+	return quiet
+}
+
+func (b *backend) putIdle(c *connection) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.retired || len(b.idle) == maxIdle {
+		c.stream.Close()
+		return
+	}
+	c.idleSince = time.Now()
+	if b.idle = append(b.idle, c); b.expiry == nil {
+		b.expiry = time.AfterFunc(idleFor, b.expire)
+	}
+}
+
+func (b *backend) expire() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.idle = slices.DeleteFunc(b.idle, func(c *connection) bool {
+		old := b.retired || time.Since(c.idleSince) >= idleFor
+		if old {
+			c.stream.Close() // without close_notify, a private task would get a reset
+		}
+		return old
+	})
+	if b.expiry = nil; len(b.idle) > 0 {
+		b.expiry = time.AfterFunc(idleFor, b.expire)
+	}
+}
+
+// retire closes the idle connections to a task that is no longer listed. Requests that it has go on.
+func (b *backend) retire() {
+	b.mu.Lock()
+	b.retired = true
+	b.mu.Unlock()
+	b.expire()
+}
+
+func (c *connection) close() { c.socket.Close() }
+
+// answered tells whether roundTrip has read anything before it failed.
+func (c *connection) answered() bool { return c.limit.N != MaxHeaderBytes }
+
+// limitUnacknowledged ends a connection whose peer takes no data for that long.
+func limitUnacknowledged(c syscall.RawConn, d time.Duration) (err error) {
+	closed := c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+	})
+	return cmp.Or(closed, err)
+}
+
+// roundTrip takes over the connection. If the request is safe to repeat, it gives up early on a silent node.
+func (c *connection) roundTrip(r *http.Request, safe bool) (response *http.Response, err error) {
+	limit := stallTimeout
+	if safe {
+		limit = silenceTimeout
+	}
+	if limit != c.unacknowledged && limitUnacknowledged(c.raw, limit) == nil {
+		c.unacknowledged = limit
+	}
+	c.limit.N = MaxHeaderBytes
+	body := &responseBody{c: c, unwatch: context.AfterFunc(r.Context(), c.close)}
+	if r.Body == nil {
+		_ = c.socket.SetReadDeadline(time.Now().Add(answerTimeout))
+		err = c.write(r)
+	} else { // a task may answer before it has read the body
+		body.upload = startUpload(c, r)
+	}
+	if err == nil {
+		response, err = c.readHeader(r)
+	}
+	if body.upload != nil {
+		err = body.upload.answered(err)
+	}
+	if err != nil {
+		body.Close()
+		return nil, err
+	}
+	_ = c.socket.SetReadDeadline(time.Time{})
+	c.limit.N = math.MaxInt64
+	if response.StatusCode == http.StatusSwitchingProtocols {
+		response.Body = tunnel{c.in, c.stream, body}
+		return response, nil
+	}
+	body.Reader, body.reusable, body.complete = response.Body, !response.Close, response.Body == http.NoBody
+	response.Body = body
+	return response, nil
+}
+
+func (c *connection) write(r *http.Request) error {
+	if err := r.Write(c.out); err != nil {
+		return err
+	}
+	return c.out.Flush()
+}
+
+func (c *connection) readHeader(r *http.Request) (*http.Response, error) {
+	for range maxInterims {
+		response, err := http.ReadResponse(c.in, r)
+		switch {
+		case err != nil:
+			return nil, err
+		case response.StatusCode < http.StatusContinue:
+			return nil, errors.New("the response has an invalid status")
+		case response.StatusCode == http.StatusSwitchingProtocols && r.Header.Get("Upgrade") == "":
+			return nil, errors.New("the task switches protocols unasked")
+		case response.StatusCode >= http.StatusOK, response.StatusCode == http.StatusSwitchingProtocols:
+			return response, nil
+		}
+	}
+	return nil, errors.New("too many interim responses")
+}
+
+// An upload is a request that is being written while its response is awaited.
+type upload struct {
+	io.ReadCloser // its body
+
+	mu         sync.Mutex
+	bodyFailed bool
+	hasAnswer  bool
+	complete   bool
+}
+
+func startUpload(c *connection, r *http.Request) *upload {
+	u, sent := &upload{ReadCloser: r.Body}, *r
+	sent.Body = u
+	go func() {
+		err := c.write(&sent)
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		if u.complete = err == nil; u.bodyFailed {
+			c.close()
+		} else if !u.hasAnswer { // a task that has refused the rest may still have said why
+			_ = c.socket.SetReadDeadline(time.Now().Add(answerTimeout))
+		}
+	}()
+	return u
+}
+
+func (u *upload) Read(p []byte) (int, error) {
+	n, err := u.ReadCloser.Read(p)
+	if err != nil && err != io.EOF {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.bodyFailed = true
+	}
+	return n, err
+}
+
+// answered is told how the wait for the response has ended, and returns the cause of a failure.
+func (u *upload) answered(err error) error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.hasAnswer = true; err != nil && u.bodyFailed {
+		return errRequestBody
+	}
+	return err
+}
+
+func (u *upload) isComplete() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.complete
+}
+
+// A responseBody gives its connection back when it is closed, if nothing of the exchange is left on it.
+type responseBody struct {
+	io.Reader
+	c                  *connection
+	upload             *upload     // nil if the request has no body
+	unwatch            func() bool // returns false if the client has left, and after the first call
+	reusable, complete bool
+	closed             atomic.Bool
+}
+
+func (b *responseBody) Read(p []byte) (int, error) {
+	n, err := b.Reader.Read(p)
+	b.complete = b.complete || err == io.EOF
+	return n, err
+}
+
+func (b *responseBody) Close() error {
+	switch c := b.c; {
+	case b.closed.Swap(true):
+	case b.unwatch() && b.reusable && b.complete && c.in.Buffered() == 0 && (b.upload == nil || b.upload.isComplete()):
+		c.backend.putIdle(c)
+	default:
+		c.close()
+	}
+	return nil
+}
+
+// A tunnel is the task's end of a WebSocket.
+type tunnel struct {
+	io.Reader
+	io.Writer
+	io.Closer
+}

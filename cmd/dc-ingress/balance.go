@@ -1,0 +1,101 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"time"
+)
+
+const (
+	// findTimeout is how long a request looks for a task that takes a connection. That covers the restart of one.
+	findTimeout = 5 * time.Second
+	retryPause  = 100 * time.Millisecond
+	// avoidFor is how long a task that has failed is tried only if all others have too.
+	avoidFor = 2 * time.Second
+	// maxSends is how often a request without side effects is sent.
+	maxSends = 3
+)
+
+var errNoTask = errors.New("no task of the service is ready")
+
+// RoundTrip sends a request to a task of its route. It tries another if the first has not seen the request, or has not
+// answered one that changes nothing.
+func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
+	ctx := r.Context()
+	x := ctx.Value(exchangeKey{}).(*exchange)
+	safe := r.Body == nil && (r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions)
+	for sends := 1; ; sends++ {
+		c, err := s.connect(ctx, x)
+		if err != nil {
+			return nil, err
+		}
+		response, err := c.roundTrip(r, safe)
+		if err == nil {
+			if response.StatusCode == http.StatusSwitchingProtocols { // it is written past the exchange
+				x.status = response.StatusCode
+			}
+			return response, nil
+		}
+		if !safe || sends == maxSends || c.answered() || ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil, err
+		}
+		c.backend.avoid()
+		x.route.retries.Add(1)
+	}
+}
+
+// connect returns a connection to one of the route's tasks, by the latest table.
+func (s *server) connect(ctx context.Context, x *exchange) (*connection, error) {
+	deadline := time.Now().Add(findTimeout)
+	for last := errNoTask; ; {
+		t := s.table.Load()
+		if r := t.hosts[x.host].match(x.path); r != nil && r.path == x.route.path && len(r.backends) > 0 {
+			b := r.pick()
+			x.route, x.task = r, b.address
+			if c := b.takeIdle(); c != nil {
+				return c, nil
+			}
+			c, err := b.dial(ctx, s.client.Load())
+			if err == nil || ctx.Err() != nil {
+				return c, err
+			}
+			b.avoid()
+			r.retries.Add(1)
+			last = fmt.Errorf("%w: %v", errNoTask, err)
+			if time.Now().Before(deadline) && slices.ContainsFunc(r.backends, func(b *backend) bool { return !b.avoided() }) {
+				continue
+			}
+		}
+		if time.Now().After(deadline) {
+			return nil, last
+		}
+		select {
+		case <-t.replaced:
+		case <-time.After(retryPause):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// pick takes the tasks in turn, and passes over those that have just failed.
+func (r *route) pick() (b *backend) {
+	first := r.turn.Add(1)
+	for i := range uint64(len(r.backends)) {
+		if b = r.backends[(first+i)%uint64(len(r.backends))]; !b.avoided() {
+			break
+		}
+	}
+	return b
+}
+
+func (b *backend) avoid() { b.avoidUntil.Store(new(time.Now().Add(avoidFor))) }
+
+func (b *backend) avoided() bool {
+	until := b.avoidUntil.Load()
+	return until != nil && time.Now().Before(*until)
+}
