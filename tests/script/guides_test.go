@@ -50,7 +50,7 @@ func TestPostgreSQLGuide(t *testing.T) {
 	followGuide(t, up(t, time.Minute), "../../docs/postgresql.md")
 }
 
-func followGuide(t *testing.T, c *cluster, page string) {
+func followGuide(t *testing.T, c *cluster, page string, env ...string) {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
@@ -76,6 +76,7 @@ func followGuide(t *testing.T, c *cluster, page string) {
 	cmd.WaitDelay, cmd.SysProcAttr = time.Second, newSession()
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.Bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
 		"DC_DIR="+c.Dir, "DC_MOUNT="+c.Mount(1), "DC_ROOT="+c.Mount(1))
+	cmd.Env = append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, out, c.Logs())

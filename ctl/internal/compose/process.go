@@ -82,24 +82,23 @@ func (s *Service) setCommand(r report, c *types.ServiceConfig) {
 	}
 }
 
-func (s *Service) setHealth(r report, c *types.HealthCheckConfig) {
-	h := &s.spec.Health
+func (s *Service) setHealth(c *types.HealthCheckConfig) {
+	h, interval, timeout := &s.spec.Health, healthInterval, healthTimeout
 	switch {
 	case c == nil:
 		return
 	case c.Disable || len(c.Test) > 0 && c.Test[0] == "NONE":
 		h.Disable = true
 		return
-	case len(c.Test) < 2:
-		r.warn("healthcheck", "has no effect without a test: the image's check holds as it is")
-		return
+	case len(c.Test) < 2: // the other keys adjust the image's check
+		interval, timeout = 0, 0
 	case c.Test[0] == "CMD-SHELL":
 		h.Command = slices.Concat([]string{"/bin/sh", "-c"}, c.Test[1:])
 	default:
 		h.Command = c.Test[1:]
 	}
-	h.Interval = cmp.Or(orZero(c.Interval), types.Duration(healthInterval)).String()
-	h.Timeout = cmp.Or(orZero(c.Timeout), types.Duration(healthTimeout)).String()
+	h.Interval = durationText(cmp.Or(orZero(c.Interval), types.Duration(interval)))
+	h.Timeout = durationText(cmp.Or(orZero(c.Timeout), types.Duration(timeout)))
 	h.Grace, h.Failures = durationText(orZero(c.StartPeriod)), min(orZero(c.Retries), jobspec.MaxRetries)
 }
 

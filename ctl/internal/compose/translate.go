@@ -181,7 +181,7 @@ func (t *translation) addService(name string) *Service {
 	checkKeys(r, serviceKeys, c)
 	s.setExtension(r, c.Extensions)
 	s.setProcess(r, t.Name, &c)
-	s.setHealth(r, c.HealthCheck)
+	s.setHealth(c.HealthCheck)
 	s.setDeployment(r, &c)
 	t.setNetwork(r, s, &c)
 	t.setMounts(r, s, &c)

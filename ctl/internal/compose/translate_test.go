@@ -78,6 +78,7 @@ func TestKeysOfAService(t *testing.T) {
 		`ports: ["8080:80", "9000"]`:                       `ports: {tcp80: 80, tcp9000: 9000}; publish: {tcp80: 8080, tcp9000: 0}`,
 		`network_mode: host`:                               `!network:; !egress`,
 		`network_mode: none`:                               `network: private; !egress; !expose`,
+		`healthcheck: {retries: 9}`:                        `failures: 9; !interval`,
 		`healthcheck: {disable: true}`:                     `disable: true`,
 		`healthcheck: {test: "a || b", start_period: 1m}`:  `command: ["/bin/sh", "-c", "a || b"]; interval: 30s; grace: 1m0s`,
 		`healthcheck: {test: [CMD, a], retries: 7}`:        `command: ["a"]; failures: 7`,
