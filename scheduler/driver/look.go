@@ -44,8 +44,15 @@ func (d *Driver) Admits(a *work.Attempt, who dc.Principal) error {
 		return err
 	case b == nil && who.UID != 0 && int(who.UID) != os.Geteuid():
 		return dc.Errorf(dc.NotFound, "task", a.Name(), "the task has not started")
-	case b != nil && (who.UID != 0 && who.UID != b.UID || who.Job != "" && !b.Sandbox):
-		return dc.Errorf(dc.Denied, "task", a.Name(), "the task belongs to user %d", b.UID)
+	case b == nil:
+		return nil
+	}
+	owner := b.UID
+	if t := d.TaskOf(a); t != nil { // the brief of an image has one of the image's users, who is nobody here
+		owner = t.Owner.GetUid()
+	}
+	if who.UID != 0 && who.UID != owner || who.Job != "" && !b.Sandbox {
+		return dc.Errorf(dc.Denied, "task", a.Name(), "the task belongs to user %d", owner)
 	}
 	return nil
 }
