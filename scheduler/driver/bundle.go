@@ -78,7 +78,7 @@ func (p *Process) bundle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	config.Mounts = withTmpfs(append(config.Mounts, volumes...), p.tmpfsMounts(img.Root))
+	config.Mounts = append(withTmpfs(config.Mounts, p.tmpfsMounts(img.Root)), volumes...)
 	if t.Format013 {
 		p.Task().ImageHealth, p.Task().ImagePorts = img.Health, exposedPorts(t.Spec, img)
 		p.noteImageVolumes(img, config.Mounts)

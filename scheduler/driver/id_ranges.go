@@ -52,7 +52,9 @@ func (r *idRanges) of(owner uint32) (uint32, error) {
 	}
 	for i := range uint32(dc.MaxImageOwners) { // beginning at the uid gives most owners one range on all nodes
 		first := dc.FirstImageID + (owner+i)%dc.MaxImageOwners*dc.ImageIDs
-		overlaps := func(s user.SubID) bool { return s.SubID < int64(first)+dc.ImageIDs && int64(first) < s.SubID+s.Count }
+		overlaps := func(s user.SubID) bool {
+			return s.SubID < int64(first)+dc.ImageIDs && int64(first) < s.SubID+s.Count
+		}
 		if !slices.ContainsFunc(taken, overlaps) {
 			return first, r.addLocked(owner, first)
 		}

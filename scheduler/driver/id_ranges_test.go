@@ -22,7 +22,7 @@ func TestRangesOfIDsAreApartAndStay(t *testing.T) {
 		}
 	}
 	want := map[uint32]uint32{0: slot(0), dc.MaxImageOwners: slot(1), 7: slot(10)}
-	for _, owners := range [][]uint32{{0, dc.MaxImageOwners, 7}, {dc.MaxImageOwners, 7, 0}} { // before and after a restart
+	for _, owners := range [][]uint32{{0, dc.MaxImageOwners, 7}, {dc.MaxImageOwners, 7, 0}} { // with a restart between
 		ranges := &idRanges{dir: dir, etc: etc}
 		for _, owner := range owners {
 			if got, err := ranges.of(owner); got != want[owner] || err != nil {

@@ -36,7 +36,7 @@ func (p *Process) tmpfsMounts(imageRoot string) (mounts []specs.Mount) {
 	return mounts
 }
 
-// withTmpfs orders all mounts so that none hides one below it. A tmpfs at /tmp replaces the sandbox's.
+// withTmpfs orders the mounts so that none hides one below it. A tmpfs at /tmp replaces the sandbox's.
 func withTmpfs(mounts, tmpfs []specs.Mount) []specs.Mount {
 	all := append(mounts, tmpfs...)
 	slices.SortStableFunc(all, func(a, b specs.Mount) int {
@@ -61,8 +61,8 @@ func (p *Process) noteImageVolumes(img *image.Image, mounts []specs.Mount) {
 		}
 	}
 	if bare != nil {
-		p.addNote(fmt.Sprintf("what it writes to the image's volume %.200s is lost when the task ends: add it to volumes",
-			strings.Join(bare, ", ")))
+		p.addNote(fmt.Sprintf("what it writes to the image's volume %.200s is lost when the task ends: "+
+			"add it to volumes", strings.Join(bare, ", ")))
 	}
 }
 

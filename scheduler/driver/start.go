@@ -54,7 +54,8 @@ type Task struct {
 	Format013 bool `json:",omitempty"`
 	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
 	RootID uint32 `json:",omitempty"`
-	// StartUID and StartGID are set by the driver if RootID begins a range. They are the host's ids of the first process.
+	// StartUID and StartGID are set by the driver if RootID begins a range. They are the host's ids of the first
+	// process.
 	StartUID, StartGID uint32 `json:",omitempty"`
 	// ImageHealth is set by the driver. It is the Healthcheck of the image; see [jobspec.Spec.HealthWith].
 	ImageHealth *jobspec.Check `json:",omitempty"`

@@ -69,8 +69,8 @@ func (p *Process) becomeUser(img *image.Image) error {
 	switch named := cmp.Or(t.Spec.User, img.Config.User); {
 	case !p.HasRange() && (named == "" || !t.ByRoot):
 		if named != "" && (err != nil || u.UID != p.UID || u.GID != p.GID) {
-			p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: only a job that root submits may",
-				named))
+			p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: "+
+				"only a job that root submits may", named))
 		}
 		return nil
 	case err != nil:

@@ -75,7 +75,8 @@ func (b *Brief) seedVolume(v Volume, from, to string) error {
 		s.mode = top.Mode()
 	}
 	for range seedTries {
-		if err = s.seed(); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, unix.ESTALE) {
+		err = s.seed()
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) && !errors.Is(err, unix.ESTALE) {
 			break
 		}
 	}

@@ -112,7 +112,8 @@ func (w *layoutWriter) write(name string, content []byte) {
 func (w *layoutWriter) blob(mediaType string, content []byte) oci.Descriptor {
 	d := oci.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(content), Size: int64(len(content))}
 	name := filepath.Join(oci.ImageBlobsDir, "sha256", d.Digest.Encoded())
-	if info, err := os.Stat(filepath.Join(w.dir, name)); err != nil || info.Size() != d.Size { // a task may be reading it
+	// A blob that is there is left alone, since a task may be reading it.
+	if info, err := os.Stat(filepath.Join(w.dir, name)); err != nil || info.Size() != d.Size {
 		w.write(name, content)
 	}
 	return d
