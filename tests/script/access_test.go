@@ -139,6 +139,8 @@ var controlFiles = []controlFile{
 	{"jobs/plan", everybody, everybody, "#!/bin/sh"},
 	{"jobs/rejected", everybody, nobody, ""},
 	{"jobs/.dc/ctl", everybody, rootOnly, "quota 54321"},
+	{"jobs/.dc/images", everybody, nobody, ""},
+	{"jobs/.dc/images.ctl", everybody, everybody, "# nothing"},
 	{"jobs/.dc/nodes", everybody, nobody, ""},
 	{"jobs/.dc/problems", everybody, nobody, ""},
 	{"jobs/.dc/ps", everybody, nobody, ""},
