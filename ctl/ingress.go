@@ -53,11 +53,12 @@ func ingressCommands() []*Command {
 	return []*Command{
 		{
 			Noun: "ingress", Verb: "start", Short: "route HTTP and HTTPS to services, on every full member",
-			Long: "A service gets requests with `ingress: {host: NAME}` in its spec. The command waits until the ingress " +
-				"is ready, and prints its status. Run it again to change the flags. --acme accepts the terms of that " +
-				"server. It needs root, in mode enforce with an administrator's login. See dc-ingress(7).",
+			Long: "A service gets requests with `ingress: {host: NAME}` in its spec. The command waits until the " +
+				"ingress is ready, and prints its status. Run it again to change the flags. --acme accepts the terms " +
+				"of that server. It needs root, in mode enforce with an administrator's login. See dc-ingress(7).",
 			Example: "dcctl ingress start\n" +
-				"dcctl ingress start --acme https://acme-v02.api.letsencrypt.org/directory --acme-email ops@example.com",
+				"dcctl ingress start --acme https://acme-v02.api.letsencrypt.org/directory " +
+				"--acme-email ops@example.com",
 			Flags: ingressFlags,
 			Run:   run(startIngress),
 		},

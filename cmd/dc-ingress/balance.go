@@ -27,7 +27,8 @@ var errNoTask = errors.New("no task of the service is ready")
 func (s *server) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
 	x := ctx.Value(exchangeKey{}).(*exchange)
-	safe := r.Body == nil && (r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions)
+	safe := r.Body == nil &&
+		(r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions)
 	for sends := 1; ; sends++ {
 		c, err := s.connect(ctx, x)
 		if err != nil {
@@ -66,7 +67,8 @@ func (s *server) connect(ctx context.Context, x *exchange) (*connection, error) 
 			b.avoid()
 			r.retries.Add(1)
 			last = fmt.Errorf("%w: %v", errNoTask, err)
-			if time.Now().Before(deadline) && slices.ContainsFunc(r.backends, func(b *backend) bool { return !b.avoided() }) {
+			untried := slices.ContainsFunc(r.backends, func(b *backend) bool { return !b.avoided() })
+			if untried && time.Now().Before(deadline) {
 				continue
 			}
 		}

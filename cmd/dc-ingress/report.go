@@ -49,9 +49,9 @@ func (s *server) record(x *exchange, began time.Time) {
 	c.bytes.Add(x.bytes)
 	s.log.add(func(line []byte) []byte {
 		r := x.request
-		line = fmt.Appendf(line, "client=%s proto=%s method=%.32q host=%.256q path=%.512q status=%d bytes=%d took=%.4fs "+
-			"job=%s task=%s", r.RemoteAddr, r.Proto, r.Method, x.host, r.URL.Path, x.status, x.bytes, took.Seconds(),
-			job, cmp.Or(x.task, "-"))
+		line = fmt.Appendf(line, "client=%s proto=%s method=%.32q host=%.256q path=%.512q status=%d "+
+			"bytes=%d took=%.4fs job=%s task=%s", r.RemoteAddr, r.Proto, r.Method, x.host, r.URL.Path, x.status,
+			x.bytes, took.Seconds(), job, cmp.Or(x.task, "-"))
 		if x.err != nil {
 			line = fmt.Appendf(line, " err=%.256q", x.err.Error())
 		}
@@ -184,10 +184,12 @@ func (s *server) writeMetrics(w io.Writer) {
 		fmt.Fprintf(w, "%s_sum{%s} %g\n%[1]s_count{%[2]s} %[4]d\n", name, labels,
 			time.Duration(r.nanoseconds.Load()).Seconds(), count)
 	})
-	single(family("response_bytes_total", "counter", "Bytes of bodies."), func(r *route) int64 { return r.bytes.Load() })
+	single(family("response_bytes_total", "counter", "Bytes of bodies."),
+		func(r *route) int64 { return r.bytes.Load() })
 	single(family("retries_total", "counter", "Failed attempts to reach a task."),
 		func(r *route) int64 { return r.retries.Load() })
-	single(family("ready_tasks", "gauge", "Tasks that get requests."), func(r *route) int64 { return int64(len(r.backends)) })
+	single(family("ready_tasks", "gauge", "Tasks that get requests."),
+		func(r *route) int64 { return int64(len(r.backends)) })
 	fmt.Fprintln(w, family("connections", "gauge", "Open connections of clients."), len(s.connections))
 	name := family("certificate_expiry_seconds", "gauge", "The end of a certificate in Unix time; 0 if it is missing.")
 	for _, host := range slices.Sorted(maps.Keys(t.hosts)) {

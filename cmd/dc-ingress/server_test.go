@@ -40,7 +40,8 @@ func newRig(t *testing.T) *rig {
 		T: t, server: must(newServer(options{tlsPort: 8443}, io.Discard)),
 		plain: "http://" + plain.Addr().String(), secure: "https://" + secure.Addr().String(),
 		client: &http.Client{
-			Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+			Transport:     transport,
+			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
@@ -230,7 +231,8 @@ func TestARouteWithoutTasksGives503AndIsCounted(t *testing.T) {
 	r.want(fmt.Sprint(w.Code), "503")
 	var metrics strings.Builder
 	r.writeMetrics(&metrics)
-	if want := `requests_total{host="a",path="/",service="web",code="5xx"} 1`; !strings.Contains(metrics.String(), want) {
+	const want = `requests_total{host="a",path="/",service="web",code="5xx"} 1`
+	if !strings.Contains(metrics.String(), want) {
 		t.Errorf("the metrics lack %s:\n%s", want, &metrics)
 	}
 }
@@ -238,10 +240,11 @@ func TestARouteWithoutTasksGives503AndIsCounted(t *testing.T) {
 func TestAServerThatStopsFinishesItsRequests(t *testing.T) {
 	r := newRig(t)
 	began, finish, got := make(chan bool), make(chan bool), make(chan string)
-	r.set(routeTo("quick", "/", r.saying("quick")), routeTo("slow", "/", r.task(func(http.ResponseWriter, *http.Request) {
+	slow := r.task(func(http.ResponseWriter, *http.Request) {
 		close(began)
 		<-finish
-	})))
+	})
+	r.set(routeTo("quick", "/", r.saying("quick")), routeTo("slow", "/", slow))
 	go func() { got <- r.do(r.request("POST", r.plain, "slow", nil)) }()
 	<-began
 	go r.stop()

@@ -52,7 +52,10 @@ func (s *Spec) keys() []key {
 		{"expose", s.expose(), "what the jobs in accept reach: the named ports, or all TCP ports"},
 		{"publish", portList(&s.Publish), "NAME: NUMBER, 0 for any; the node's port for a port of a private task"},
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},
-		{"ingress", s.ingress(), "the HTTP requests that the ingress sends here: {host, path, port, secret}, or a list"},
+		{
+			"ingress", s.ingress(),
+			"the HTTP requests that the ingress sends here: {host, path, port, secret}, or a list",
+		},
 		{"workdir", text(&s.Workdir, checkAbsolute), "where a task starts: a directory of /dc/data, or of its image"},
 		{"tmpfs", s.tmpfs(), "directories of an image that are empty and in memory"},
 		{"shm", s.shm(), "the size of /dev/shm, which counts as the task's memory"},

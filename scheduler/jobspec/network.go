@@ -109,8 +109,10 @@ func (p *parser) checkNetwork() error {
 		p.warn(p.seen["network"], "no job can connect to this service; name those that may in accept")
 	}
 	for _, a := range s.Hosts {
-		if a.Job != s.Name && !slices.ContainsFunc(s.Connect, func(item string) bool { return peerName(item) == a.Job }) {
-			return refuse(p.seen["hosts"], "hosts: %s: %s is neither in connect nor the name of this job", a.Host, a.Job)
+		connects := slices.ContainsFunc(s.Connect, func(item string) bool { return peerName(item) == a.Job })
+		if !connects && a.Job != s.Name {
+			return refuse(p.seen["hosts"],
+				"hosts: %s: %s is neither in connect nor the name of this job", a.Host, a.Job)
 		}
 	}
 	for _, port := range s.Publish {

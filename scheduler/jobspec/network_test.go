@@ -44,7 +44,7 @@ func TestPrivateNetworks(t *testing.T) {
 		{text: private + "name: w\nhosts: {localhost: w}", want: dc.Invalid, says: "has a meaning"},
 		{text: private + "name: w\nhosts: {'a b': w}", want: dc.Invalid, says: "not a host name"},
 		{text: private + "name: w\nhosts: {a: w, A: w}", want: dc.Invalid, says: "given twice"},
-		{text: private + "type: service\nexpose: all\naccept: [web]\negress: true", says: "expose: all\negress: true\n"},
+		{text: private + "type: service\nexpose: all\naccept: [a]\negress: true", says: "expose: all\negress: true\n"},
 		{text: private + "expose: all", want: dc.Invalid, says: "expose needs a service"},
 		{text: "command: [a]\negress: true", want: dc.Invalid, says: "egress needs network: private"},
 		{text: server + "publish: {http: 8080}", says: "publish: {http: 8080}\n"},

@@ -14,7 +14,9 @@ import (
 // there.
 func addRoutes(s *dcpb.SvcService, v *scheduler.Version, first int) {
 	for _, r := range v.Ingress {
-		at := slices.IndexFunc(s.Routes, func(old *dcpb.SvcRoute) bool { return old.Host == r.Host && old.Path == r.Path })
+		at := slices.IndexFunc(s.Routes, func(old *dcpb.SvcRoute) bool {
+			return old.Host == r.Host && old.Path == r.Path
+		})
 		if at < 0 {
 			at, s.Routes = len(s.Routes), append(s.Routes, &dcpb.SvcRoute{
 				Host: r.Host, Path: r.Path, Secret: r.Secret, Subject: placed(v).Delegation.GetSubject(),
@@ -73,8 +75,8 @@ func routeConflict(spec *jobspec.Spec, uid uint32, other *scheduler.Version, lat
 			switch owner := other.Job.Owner.GetUid(); {
 			case ours.Host != theirs.Host:
 			case owner != uid:
-				return dc.Errorf(dc.Denied, "", "", "ingress: the host %s belongs to user %d, whose service has a route "+
-					"for it; choose another", ours.Host, owner)
+				return dc.Errorf(dc.Denied, "", "", "ingress: the host %s belongs to user %d, whose service has "+
+					"a route for it; choose another", ours.Host, owner)
 			case latest && ours.Path == theirs.Path:
 				return dc.Errorf(dc.Exists, "", "", "ingress: job %s has the route %s%s; remove it there first",
 					other.Job.Name, ours.Host, ours.Path)

@@ -23,8 +23,9 @@ uwsgi_temp_path %[2]s; scgi_temp_path %[2]s; %s }`
 // nginxProxy does what the ingress does. It takes a directory, the task's address and its own.
 const nginxProxy = `access_log %s/access.log combined buffer=64k;
 upstream task { server %s; keepalive 256; keepalive_requests 1000000000; }
-server { listen %s reuseport; location / { proxy_pass http://task; proxy_http_version 1.1; proxy_set_header Connection "";
-proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-For $remote_addr;
+server { listen %s reuseport; location / { proxy_pass http://task; proxy_http_version 1.1;
+proxy_set_header Connection ""; proxy_set_header Host $http_host;
+proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-For $remote_addr;
 proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Forwarded-Proto $scheme; } }`
 
 // ingressRates: requests a second through the ingress, and through nginx as a proxy for the same task. The task is an
@@ -127,7 +128,8 @@ func wrk(ctx context.Context, address string, d time.Duration) (float64, error) 
 	out, err := exec.CommandContext(ctx, "wrk", "-t1", "-c64", fmt.Sprintf("-d%ds", max(1, int(d.Seconds()))),
 		"-H", "Host: bench.example", "http://"+address+"/").CombinedOutput()
 	found := wrkRate.FindSubmatch(out)
-	if text := string(out); err != nil || found == nil || strings.Contains(text, "Non-2xx") || strings.Contains(text, "errors") {
+	failed := strings.Contains(string(out), "Non-2xx") || strings.Contains(string(out), "errors")
+	if err != nil || found == nil || failed {
 		return 0, fmt.Errorf("wrk on %s: %v\n%s", address, err, out)
 	}
 	return strconv.ParseFloat(string(found[1]), 64)

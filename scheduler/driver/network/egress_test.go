@@ -27,7 +27,8 @@ func inOwnNetwork(t *testing.T) bool {
 		need.Missing(t, "root")
 	}
 	cmd := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$")
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), variable+"=1"), &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	cmd.Env = append(os.Environ(), variable+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -51,7 +52,8 @@ func serveNames(t *testing.T, far netip.Addr) {
 	})
 	for _, network := range []string{"udp", "tcp"} {
 		started := make(chan struct{})
-		s := &dns.Server{Addr: "127.0.0.53:53", Net: network, Handler: handler, NotifyStartedFunc: func() { close(started) }}
+		s := &dns.Server{Addr: "127.0.0.53:53", Net: network, Handler: handler}
+		s.NotifyStartedFunc = func() { close(started) }
 		go func() { _ = s.ListenAndServe() }()
 		<-started
 		t.Cleanup(func() { _ = s.Shutdown() })

@@ -178,8 +178,8 @@ func (s *secretSender) send(ctx context.Context, all bool) bool {
 		value, err := s.fetch(bounded, s.session.task.Attempt.Job, secret)
 		cancel()
 		c := &proxy.Certificate{Name: secret.Certificate(), PEM: value}
-		if errors.Is(err, dc.Unavailable) || errors.Is(err, dc.NotLeader) || bounded.Err() == context.DeadlineExceeded ||
-			ctx.Err() != nil {
+		if errors.Is(err, dc.Unavailable) || errors.Is(err, dc.NotLeader) ||
+			bounded.Err() == context.DeadlineExceeded || ctx.Err() != nil {
 			return false
 		} else if err != nil {
 			c.Problem = err.Error()

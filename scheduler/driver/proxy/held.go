@@ -203,9 +203,10 @@ func (p *proxy) listenHeldLocked(at netip.AddrPort) (*heldListener, error) {
 
 func (p *proxy) deliver(c *net.TCPConn, to netip.AddrPort) {
 	from := c.RemoteAddr().(*net.TCPAddr).AddrPort()
+	from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if f := p.held.flows[flow{netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), to}]; f != nil && f.accepted != nil {
+	if f := p.held.flows[flow{from, to}]; f != nil && f.accepted != nil {
 		f.accepted <- c
 		f.accepted = nil
 		return

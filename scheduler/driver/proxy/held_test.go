@@ -12,7 +12,8 @@ import (
 func TestEgressLeavesOutTheHostsLoopback(t *testing.T) {
 	for address, want := range map[string]bool{
 		"192.0.2.1": true, "10.0.0.1": true,
-		"127.0.0.1": false, "127.9.9.9": false, "0.0.0.0": false, "0.1.2.3": false, "224.0.0.1": false, "198.18.3.1": false,
+		"127.0.0.1": false, "127.9.9.9": false, "0.0.0.0": false, "0.1.2.3": false,
+		"224.0.0.1": false, "198.18.3.1": false,
 	} {
 		if got := isOutside(netip.MustParseAddr(address)); got != want {
 			t.Errorf("%s: got %v, want %v", address, got, want)

@@ -66,7 +66,8 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 func (p *proxy) admitPlain(c *net.TCPConn, port int) {
 	local, err := p.dialTask(port)
 	if err != nil {
-		p.note("publish", nil, "the task takes no connection on port %d; it must listen on all addresses: %v", port, err)
+		p.note("publish", nil, "the task takes no connection on port %d; it must listen on all addresses: %v",
+			port, err)
 		return
 	}
 	relay(plainLeg(c), plainLeg(local), resetTimeout)
@@ -88,7 +89,8 @@ func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
 
 // judge says why a job may not connect to one of Ports.
 func (p *proxy) judge(own, peer pki.Job, port int) error {
-	named := peer.IsIngress() && slices.Contains(p.Ingress, port) || slices.ContainsFunc(p.Accept, func(item string) bool {
+	routed := peer.IsIngress() && slices.Contains(p.Ingress, port)
+	named := routed || slices.ContainsFunc(p.Accept, func(item string) bool {
 		owner, name := SplitOwner(item)
 		return name == peer.Name && (owner == "" && peer.UID == own.UID || peer.OwnedBy(owner))
 	})

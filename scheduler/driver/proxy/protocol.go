@@ -19,7 +19,7 @@ const (
 	TaskFD                 // the task's network namespace
 	GatewayFD              // the gateway's; closed unless Setup.HasGateway
 	ResolverFD             // a UDP socket in it, likewise
-	FirstPortFD            // a TCP listener of the host for each of Setup.Ports and Setup.Published, then Setup's others
+	FirstPortFD            // a TCP listener of the host for each of Setup.Ports and Published; see also Holds
 )
 
 // Argument, as the last on its command line, makes the shim's program a proxy.

@@ -13,8 +13,9 @@ END
 }
 # web NAME INGRESS [LINE...] prints the spec of a service that answers with its name.
 web() {
+	local server='busybox httpd -f -p $DC_ADDRESS:$PORT_HTTP'
 	printf '%s\n' "name: $1" 'type: service' 'ports: {http: 0}' "ingress: $2" 'health: {tcp: http, interval: 200ms}' \
-		"command: echo $1 > index.html; mkdir api; echo $1 > api/index.html; exec busybox httpd -f -p \$DC_ADDRESS:\$PORT_HTTP" \
+		"command: echo $1 > index.html; mkdir api; echo $1 > api/index.html; exec ${SERVER:-$server}" \
 		"${@:3}"
 }
 submit() { dcctl job run --wait - > submit.log 2>&1 || { cat submit.log; false; }; }
