@@ -21,9 +21,9 @@ func (s *steering) withdrawn(delay time.Duration) bool {
 func (t *task) withdraw(ctx context.Context, reason string) {
 	job := t.process.Task()
 	t.telling.Lock()
-	ready := t.told != nil && t.told.ready
+	listed := t.told != nil && t.told.ready && len(job.Ports)+len(t.imagePorts)+len(job.Spec.Accept) > 0
 	t.telling.Unlock()
-	if !ready || len(job.Ports)+len(job.Spec.Accept) == 0 {
+	if !listed {
 		return
 	}
 	delay := dc.LastWithdrawDelay
