@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,19 +10,24 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 )
 
-// nginxConf takes the number of workers, a directory, and the content of the section http.
-const nginxConf = `user root root; daemon off; worker_processes %s; pid %[2]s/pid; events { worker_connections 4096; }
-http { keepalive_requests 1000000000; client_body_temp_path %[2]s; proxy_temp_path %[2]s; fastcgi_temp_path %[2]s;
-uwsgi_temp_path %[2]s; scgi_temp_path %[2]s; %s }`
+// nginxSpec takes a name, further lines, the number of workers, and the content of the section http. Like the ingress,
+// it has no sandbox, and a quarter of a core as its weight.
+const nginxSpec = `#!/bin/sh
+#dc name=%s type=service host=true cpu=0.25 memory=1G ports=http=0 health.tcp=http health.interval=200ms %s
+sed s/ADDRESS/$DC_ADDRESS:$PORT_HTTP/ > conf <<'END'
+user root root; daemon off; worker_processes %s; pid pid; events { worker_connections 4096; }
+http { keepalive_requests 1000000000; %s }
+END
+exec nginx -e stderr -p /proc/$$/cwd/ -c conf
+`
 
-// nginxProxy does what the ingress does. It takes a directory, the task's address and its own.
-const nginxProxy = `access_log %s/access.log combined buffer=64k;
+// nginxProxy does what the ingress does. It takes the task's address.
+const nginxProxy = `access_log access.log combined buffer=64k;
 upstream task { server %s; keepalive 256; keepalive_requests 1000000000; }
-server { listen %s reuseport; location / { proxy_pass http://task; proxy_http_version 1.1;
+server { listen ADDRESS reuseport; location / { proxy_pass http://task; proxy_http_version 1.1;
 proxy_set_header Connection ""; proxy_set_header Host $http_host;
 proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-For $remote_addr;
 proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Forwarded-Proto $scheme; } }`
@@ -39,32 +43,41 @@ func ingressRates(ctx context.Context, b *bench) error {
 	}
 	mount := b.cluster.Mount(1)
 	dcctl := func(args ...string) error {
-		cmd := exec.Command(filepath.Join(b.bin, "dcctl"), append([]string{"--mount", mount}, args...)...)
+		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), 40*time.Second) // it also cleans up
+		defer cancel()
+		args = append([]string{"--mount", mount}, args...)
+		cmd := exec.CommandContext(bounded, filepath.Join(b.bin, "dcctl"), args...)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w: %s", cmd, err, out)
 		}
 		return nil
 	}
 	firstOf := func(service string) (string, error) {
-		text, err := os.ReadFile(filepath.Join(mount, "svc/_wait", service))
+		text, err := os.ReadFile(filepath.Join(mount, "svc", service))
 		address, _, _ := strings.Cut(string(text), " ")
 		return address, err
 	}
-	name := fmt.Sprintf("origin%d", os.Getpid())
-	origin := fmt.Sprintf(nginxConf, "1", "/tmp",
-		"access_log off; server { listen ADDRESS; return 200 "+strings.Repeat("x", 1024)+"; }")
-	spec := fmt.Appendf(nil, "name: %s\ntype: service\nports: {http: 0}\ningress: bench.example\nhealth: {tcp: http}\n"+
-		"cpu: 1\nenv: {CONF: %q}\ncommand: echo \"$CONF\" | sed s/ADDRESS/$DC_ADDRESS:$PORT_HTTP/ > conf; "+
-		"exec nginx -e stderr -g 'master_process off;' -c $PWD/conf\n", name, origin)
-	if err := write(filepath.Join(mount, "jobs/new"), spec); err != nil {
-		return err
+	startNginx := func(name, keys, workers, conf string) (string, error) {
+		file := filepath.Join(b.tmp, name)
+		if err := os.WriteFile(file, fmt.Appendf(nil, nginxSpec, name, keys, workers, conf), 0o644); err != nil {
+			return "", err
+		}
+		if err := dcctl("job", "run", "--wait", file); err != nil {
+			return "", err
+		}
+		return firstOf(name)
 	}
-	defer func() { _ = dcctl("job", "kill", name) }()
-	task, err := firstOf(name)
+	origin, proxy := fmt.Sprint("origin", os.Getpid()), fmt.Sprint("proxy", os.Getpid())
+	defer func() { _, _, _ = dcctl("ingress", "stop"), dcctl("job", "kill", origin), dcctl("job", "kill", proxy) }()
+	task, err := startNginx(origin, "ingress=bench.example", "1",
+		"access_log off; server { listen ADDRESS; return 200 "+strings.Repeat("x", 1024)+"; }")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = dcctl("ingress", "stop") }()
+	theirs, err := startNginx(proxy, "", "auto", fmt.Sprintf(nginxProxy, task))
+	if err != nil {
+		return err
+	}
 	if err := dcctl("ingress", "start", "--port=0", "--no-tls"); err != nil {
 		return err
 	}
@@ -72,11 +85,6 @@ func ingressRates(ctx context.Context, b *bench) error {
 	if err != nil {
 		return err
 	}
-	theirs, stop, err := startNginx(ctx, b.tmp, task)
-	if err != nil {
-		return err
-	}
-	defer stop()
 	const rounds = 3
 	var rates [2][rounds]float64
 	for i := range 2 * rounds {
@@ -89,37 +97,6 @@ func ingressRates(ctx context.Context, b *bench) error {
 	b.table.figure("ingress", "requests a second, nginx", fmt.Sprintf("%.0f", median(1)), "")
 	b.table.figure("ingress", "ratio", fmt.Sprintf("%.2f", median(0)/median(1)), "")
 	return nil
-}
-
-func startNginx(ctx context.Context, dir, task string) (address string, stop func(), _ error) {
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		return "", nil, err
-	}
-	l.Close()
-	address, conf := l.Addr().String(), filepath.Join(dir, "nginx.conf")
-	text := fmt.Appendf(nil, nginxConf, "auto", dir, fmt.Sprintf(nginxProxy, dir, task, address))
-	if err := os.WriteFile(conf, text, 0o644); err != nil {
-		return "", nil, err
-	}
-	cmd := exec.Command("nginx", "-e", "stderr", "-c", conf)
-	cmd.Stderr = os.Stderr
-	if err := cmd.Start(); err != nil {
-		return "", nil, err
-	}
-	stop = func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM)
-		_ = cmd.Wait()
-	}
-	for range 100 {
-		var c net.Conn
-		if c, err = net.Dial("tcp4", address); err == nil {
-			return address, stop, c.Close()
-		}
-		_ = sleep(ctx, 50*time.Millisecond)
-	}
-	stop()
-	return "", nil, fmt.Errorf("nginx does not listen: %w", err)
 }
 
 var wrkRate = regexp.MustCompile(`Requests/sec:\s*([0-9.]+)`)
