@@ -24,7 +24,9 @@ type composeStep struct {
 
 // roll submits each service when its dependencies are met, and waits for all of them. As in Docker, the order holds
 // only here: a task that runs again later does not wait for anything.
-func (c composeCall) roll(ctx context.Context, p *composeProject, services []*compose.Service, specs map[string][]byte) error {
+func (c composeCall) roll(
+	ctx context.Context, p *composeProject, services []*compose.Service, specs map[string][]byte,
+) error {
 	var steps []*composeStep
 	for _, s := range services {
 		steps = append(steps, &composeStep{Service: s, spec: specs[s.Name]})
@@ -52,7 +54,9 @@ func (c composeCall) roll(ctx context.Context, p *composeProject, services []*co
 }
 
 // advance looks at each service once, and returns those that are not yet where the command is to leave them.
-func (c composeCall) advance(ctx context.Context, p *composeProject, steps []*composeStep) (waiting []string, err error) {
+func (c composeCall) advance(
+	ctx context.Context, p *composeProject, steps []*composeStep,
+) (waiting []string, err error) {
 	goal := compose.Started
 	if c.wait {
 		goal = compose.Healthy

@@ -61,7 +61,9 @@ func composeUp(ctx context.Context, c composeCall) error {
 }
 
 // deploy checks all that it can before it changes anything that a running task uses.
-func (c composeCall) deploy(ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service) error {
+func (c composeCall) deploy(
+	ctx context.Context, p *composeProject, app *compose.App, services []*compose.Service,
+) error {
 	unlock, err := p.lock(ctx)
 	if err != nil {
 		return err

@@ -122,7 +122,8 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	several := s.Count > 1 || s.MapReduce.Enabled
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
-		Expendable: s.Preemptible || s.ExceedsMemory(), Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
+		Expendable: s.Preemptible || s.ExceedsMemory(), Sandbox: d.sandbox && !s.Host,
+		GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
 		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets)+len(s.Volumes) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0, StopSignal: s.StopSignal,
 		ShmBytes: s.ShmMiB * dc.MiB,

@@ -194,9 +194,10 @@ func (t *translation) chooseExclusive() {
 	for _, s := range t.Services {
 		for _, target := range slices.Sorted(maps.Keys(s.spec.Volumes)) {
 			v := s.spec.Volumes[target]
-			others := slices.DeleteFunc(slices.Clone(written), func(w string) bool { return !jobspec.Overlap(w, v.Source) })
+			apart := func(source string) bool { return !jobspec.Overlap(source, v.Source) }
+			writers := len(slices.DeleteFunc(slices.Clone(written), apart))
 			switch {
-			case v.ReadOnly || v.Exclusive || len(others) > 1 || s.spec.Count != 1 || s.isFile(v):
+			case v.ReadOnly || v.Exclusive || writers > 1 || s.spec.Count != 1 || s.isFile(v):
 			case s.surges():
 				t.report("services", s.Name).warn("volumes", "%s is not exclusive: with start-first, two tasks use it "+
 					"during an update", target)
