@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"missingos/ctl/internal/compose"
 	"missingos/scheduler/jobspec"
 )
 
@@ -29,6 +30,11 @@ func composeDown(ctx context.Context, c composeCall) error {
 		return err
 	}
 	defer unlock()
+	if !slices.Contains(c.source.Files, "-") { // standard input has been read
+		if project, _, err := compose.Load(ctx, c.source); err == nil {
+			p.store.Disown(project)
+		}
+	}
 	removed := &table{columns: []string{"removed", "name"}}
 	err = p.remove(ctx, c.volumes, removed)
 	return errors.Join(err, p.store.Save(), removed.print(c.Stdout, c.JSON))

@@ -109,7 +109,7 @@ func (p *composeProject) jobsOf(services []string) (jobs []*composeJob, err erro
 		case j != nil && j.ours:
 			jobs = append(jobs, j)
 		case named:
-			return nil, fmt.Errorf("the project %s has no job for a service %s; see `dcctl compose ps`", p.name, service)
+			return nil, fmt.Errorf("the project %s has no job for %s; see `dcctl compose ps`", p.name, service)
 		}
 	}
 	return jobs, nil

@@ -159,11 +159,12 @@ func (s *composeStep) meets(condition string, timeoutSeconds int) (met bool, fai
 		return s.action != "", ""
 	}
 	current := j.Outdated == 0 && j.Pending == 0
+	ready := j.Update == "done" && j.Ready > 0 && j.Ready+j.Succeeded >= j.Desired
 	switch {
 	case j.Version != s.version || j.Update == "halted":
 		return false, "has not taken the update"
 	case condition == compose.Started && (j.ended() || current && j.Running > 0),
-		condition == compose.Healthy && current && j.Update == "done" && j.Ready > 0 && j.Ready+j.Succeeded >= j.Desired,
+		condition == compose.Healthy && current && ready,
 		condition == compose.Completed && j.Phase == "succeeded":
 		return true, ""
 	case j.ended():

@@ -72,7 +72,7 @@ func (c composeCall) deploy(
 	if err := p.checkNames(services); err != nil {
 		return err
 	}
-	changes, err := p.store.Prepare(services, app.Volumes)
+	changes, err := p.store.Prepare(app, services)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (c composeCall) pullImages(ctx context.Context, services []*compose.Service
 			}
 			pulled[s.Image] = image
 		}
-		s.UseImage(image.Ref, image.Config.Volumes)
+		c.warn(s.UseImage(image.Ref, image.Config.Volumes)...)
 	}
 	return refusals.OrNil()
 }

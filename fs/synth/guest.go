@@ -27,8 +27,8 @@ type Guest struct {
 	Via    *dc.Delegation
 	// RootID is the host's id of the task's uid and gid 0, or 0 if the task has no user namespace.
 	RootID uint32
-	// If RootID begins a range (see HasRange), StartUID and StartGID are the host's ids of the user whom the task starts
-	// as. RecordsStartUser says that files record these ids like those of the image's other users.
+	// If RootID begins a range (see HasRange), StartUID and StartGID are the host's ids of the user whom the task
+	// starts as. RecordsStartUser says that files record these ids like those of the image's other users.
 	StartUID, StartGID uint32
 	RecordsStartUser   bool
 	// Attempt is the task's. Adopted says that an earlier daemon has served it, and Service that it is started again

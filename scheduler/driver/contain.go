@@ -35,7 +35,8 @@ func (d *Driver) checkSandbox(t *Task) error {
 		return errors.New("volumes need a sandbox, and the task has none on this node")
 	case t.contained() && t.hasID(dc.ContainedRoot):
 		return fmt.Errorf("the id %d is reserved for the root of contained tasks", dc.ContainedRoot)
-	case t.Format013 && slices.ContainsFunc(append([]uint32{t.Owner.Uid, t.Owner.Gid}, t.Owner.Groups...), dc.IsImageID):
+	case t.Format013 &&
+		slices.ContainsFunc(append([]uint32{t.Owner.Uid, t.Owner.Gid}, t.Owner.Groups...), dc.IsImageID):
 		return errImageIDs
 	}
 	for _, name := range s.Secrets {

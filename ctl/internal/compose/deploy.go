@@ -114,7 +114,8 @@ func (s *Service) setRestart(r report, short string, long *types.RestartPolicy) 
 	}
 }
 
-var placementRule = regexp.MustCompile(`^\s*node\.(hostname|role|platform\.(?:os|arch)|labels\.[^\s=!]+)\s*([=!]=)(.*)$`)
+var placementRule = regexp.MustCompile(
+	`^\s*node\.(hostname|role|platform\.(?:os|arch)|labels\.[^\s=!]+)\s*([=!]=)(.*)$`)
 
 func (s *Service) setPlacement(r report, c types.Placement) {
 	const key = "deploy.placement"

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 // maxConflicts is how many conflicts an error names.
@@ -56,14 +57,14 @@ type fileChange struct {
 	file
 	path, source string
 	inline       string // the content, if there is no source
+	replaces     file   // the store's, when the change was planned
 }
 
 // A fileScan collects the files of this machine that an app mounts.
 type fileScan struct {
-	store    *Store
-	local    map[string]fileChange // by path in the store
-	roots    []upload              // whose source exists
-	writable []string              // paths in the store
+	store *Store
+	local map[string]fileChange // by path in the store
+	roots []upload              // whose source exists
 }
 
 func newFileScan(s *Store) *fileScan { return &fileScan{store: s, local: map[string]fileChange{}} }
@@ -76,7 +77,7 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 		fmt.Fprintf(inputs, "%q %v %q\n", c.path, c.Mode, c.Content)
 	}
 	if u.writable {
-		s.writable = append(s.writable, u.path)
+		s.store.Written = appendNew(s.store.Written, u.path)
 	}
 	if u.source == "" {
 		digest, err := digestOf(strings.NewReader(u.content))
@@ -116,8 +117,8 @@ func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 		if !s.isObsolete(name) {
 			continue
 		}
-		if stored, err := s.stored(name); err == nil && stored.sameContent(s.store.Files[name]) {
-			changes = append(changes, fileChange{path: name})
+		if stored, err := s.store.describe(name); err == nil && stored.sameContent(s.store.Files[name]) {
+			changes = append(changes, fileChange{path: name, replaces: stored})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.local)) {
@@ -125,8 +126,9 @@ func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 		if c.file == copied {
 			continue
 		}
-		switch stored, err := s.stored(name); {
+		switch stored, err := s.store.describe(name); {
 		case err == nil && (stored == file{} || stored.sameContent(copied) || stored.sameContent(c.file)):
+			c.replaces = stored
 			changes = append(changes, c)
 		case len(conflicts) == maxConflicts:
 		case err != nil:
@@ -144,13 +146,13 @@ func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 func (s *fileScan) isObsolete(name string) bool {
 	_, kept := s.local[name]
 	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return within(name, u.path) }) &&
-		!slices.ContainsFunc(s.writable, func(dir string) bool { return within(name, dir) })
+		!slices.ContainsFunc(s.store.Written, func(dir string) bool { return within(name, dir) })
 }
 
-func (s *fileScan) stored(name string) (file, error) {
-	name = filepath.Join(s.store.dir, name)
+func (s *Store) describe(name string) (file, error) {
+	name = filepath.Join(s.dir, name)
 	info, err := os.Lstat(name)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return file{}, nil
 	} else if err != nil {
 		return file{}, err
@@ -165,35 +167,47 @@ func (c fileChange) apply(s *Store) error {
 		return err
 	}
 	defer root.Close()
-	if c.file == (file{}) {
+	// The images were pulled since the plan was made, and the services have run on.
+	now, err := s.describe(c.path)
+	switch {
+	case err != nil:
+		return err
+	case now != file{} && !now.sameContent(c.replaces) && !now.sameContent(c.file):
+		return fmt.Errorf("a service has just changed %s, so it was not replaced", filepath.Join(s.dir, c.path))
+	case c.file == file{}:
 		if err := root.Remove(c.path); err == nil || !s.Files[c.path].Mode.IsDir() { // others' files keep a directory
 			delete(s.Files, c.path)
 			return err
 		}
 		return nil
 	}
-	if err := root.MkdirAll(path.Dir(c.path), 0o755); err != nil {
-		return err
-	}
-	if err := c.write(root); err != nil {
+	if err := c.write(root, now); err != nil {
 		return fmt.Errorf("copy %s: %w", c.source, err)
 	}
 	s.Files[c.path] = c.file
 	return nil
 }
 
-func (c fileChange) write(root *os.Root) error {
-	if info, err := root.Lstat(c.path); err == nil && (info.Mode().Type() != c.Mode.Type() || !c.Mode.IsRegular()) {
-		if info.IsDir() && c.Mode.IsDir() {
-			return root.Chmod(c.path, c.Mode.Perm()|0o700)
-		}
-		if err := root.Remove(c.path); err != nil {
-			return err
-		}
+func (c fileChange) write(root *os.Root, old file) (err error) {
+	mode := c.Mode.Perm()
+	if c.Mode.IsDir() {
+		mode |= 0o700 // so that its files can be copied
 	}
 	switch {
+	case old.sameContent(c.file) && c.Mode.Type() == fs.ModeSymlink:
+		return nil
+	case old.sameContent(c.file): // a service may have it open
+		return root.Chmod(c.path, mode)
+	case old == file{}:
+		err = root.MkdirAll(path.Dir(c.path), 0o755)
+	case !old.Mode.IsRegular() || !c.Mode.IsRegular():
+		err = root.Remove(c.path)
+	}
+	switch {
+	case err != nil:
+		return err
 	case c.Mode.IsDir():
-		return errors.Join(root.Mkdir(c.path, 0o700), root.Chmod(c.path, c.Mode.Perm()|0o700))
+		return errors.Join(root.Mkdir(c.path, mode), root.Chmod(c.path, mode))
 	case !c.Mode.IsRegular():
 		return root.Symlink(c.Content, c.path)
 	case c.source == "":

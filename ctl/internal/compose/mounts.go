@@ -54,6 +54,8 @@ func (t *translation) setMounts(r report, s *Service, c *types.ServiceConfig) {
 			t.bind(r, s, v.Source, v.Target, v.ReadOnly)
 		case v.Type != types.VolumeTypeVolume:
 			r.refuse("volumes", "%s: the type %s is not supported; use volume, bind or tmpfs", v.Target, v.Type)
+		case v.Source == "" && s.surges():
+			r.warn("volumes", "%s is lost whenever a task ends, because the service has start-first; name it", v.Target)
 		case v.Source == "":
 			s.addAnonymous(v.Target)
 		case !filepath.IsLocal(cmp.Or(orZero(v.Volume).Subpath, ".")):
@@ -104,27 +106,33 @@ func (s *Service) addUpload(target string, u upload) {
 	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, u.path), ReadOnly: !u.writable}
 }
 
-// addAnonymous gives each task a volume of its own. A task that replaces another while that runs cannot have its
-// files, so such a service writes to its image instead.
+// addAnonymous gives each task a volume of its own. A task that replaces another while that runs cannot have one.
 func (s *Service) addAnonymous(target string) {
-	if s.surges() {
-		return
-	}
 	name := url.QueryEscape(strings.TrimPrefix(target, "/")) + "-$DC_INDEX"
 	s.spec.Volumes[target] = volume{Source: path.Join(s.dir, anonymousDir, s.Name, name), Exclusive: true}
 }
 
 // UseImage sets the image's pinned reference, and adds a volume for each path that the image declares as one and the
-// service does not mount.
-func (s *Service) UseImage(reference string, volumes map[string]struct{}) {
+// service does not mount. It warns of those that cannot have one.
+func (s *Service) UseImage(reference string, volumes map[string]struct{}) (warnings []string) {
 	s.spec.Image = reference
 	for _, declared := range slices.Sorted(maps.Keys(volumes)) {
-		target := path.Clean("/" + declared)
+		target, why := path.Clean("/"+declared), "the service has start-first"
+		// What is in /run and /tmp is not meant to last.
 		taken := slices.AppendSeq(slices.Concat(s.spec.Tmpfs, []string{"/run", "/tmp"}), maps.Keys(s.spec.Volumes))
-		if !slices.ContainsFunc(taken, func(other string) bool { return jobspec.Overlap(target, other) }) {
+		switch inside := slices.IndexFunc(taken, func(other string) bool { return within(other, target) }); {
+		case slices.ContainsFunc(taken, func(other string) bool { return within(target, other) }):
+			continue
+		case inside >= 0:
+			why = taken[inside] + " is mounted in it"
+		case !s.surges():
 			s.addAnonymous(target)
+			continue
 		}
+		warnings = append(warnings, fmt.Sprintf("services.%s: the image's volume %s is lost whenever a task ends, "+
+			"because %s; to keep it, mount a named volume at that path alone", s.Name, target, why))
 	}
+	return warnings
 }
 
 func (t *translation) addConfig(r report, s *Service, use types.ServiceConfigObjConfig) {

@@ -17,6 +17,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
 	"missingos/srv/dc"
 )
 
@@ -35,8 +37,9 @@ type State struct {
 	Services []string        `json:"services"`
 	Volumes  []string        `json:"volumes"` // sources, without the external ones
 	Secrets  []string        `json:"secrets"`
-	Files    map[string]file `json:"files"` // what was last copied, by path in the directory
-	Salt     string          `json:"salt"`  // of the digests of secrets
+	Files    map[string]file `json:"files"`   // what was last copied, by path in the directory
+	Written  []string        `json:"written"` // paths in the directory that a service has ever mounted for writing
+	Salt     string          `json:"salt"`    // of the digests of secrets
 }
 
 // OpenStore returns the store of one of the caller's projects. It need not exist.
@@ -135,6 +138,17 @@ func (s *Store) AnonymousVolumes() string {
 	return filepath.Join(projectDir(s.uid, filepath.Base(s.dir)), anonymousDir)
 }
 
+// Disown keeps `down` from removing the volumes and secrets that a project has made and now calls external.
+func (s *Store) Disown(project *types.Project) {
+	for _, v := range project.Volumes {
+		dir := volumeDir(s.uid, v.Name)
+		s.Volumes = slices.DeleteFunc(s.Volumes, func(source string) bool { return bool(v.External) && source == dir })
+	}
+	for _, c := range project.Secrets {
+		s.Secrets = slices.DeleteFunc(s.Secrets, func(name string) bool { return bool(c.External) && name == c.Name })
+	}
+}
+
 // Changes are what an app needs written before its jobs are submitted.
 type Changes struct {
 	store   *Store
@@ -149,7 +163,8 @@ type secretValue struct {
 
 // Prepare compares the services' files and secrets with the store, and puts their digest into the specs of those
 // that use them. It changes nothing in the cluster. A conflict or a missing input gives [Refusals].
-func (s *Store) Prepare(services []*Service, volumes []Volume) (*Changes, error) {
+func (s *Store) Prepare(app *App, services []*Service) (*Changes, error) {
+	s.Disown(app.project)
 	c := &Changes{store: s, secrets: map[string]secretValue{}}
 	files := newFileScan(s)
 	var refusals, warnings []string
@@ -172,11 +187,11 @@ func (s *Store) Prepare(services []*Service, volumes []Volume) (*Changes, error)
 		}
 		s.Services = appendNew(s.Services, service.Name)
 	}
-	for _, v := range volumes {
+	for _, v := range app.Volumes {
 		if !v.External {
 			s.Volumes = appendNew(s.Volumes, v.Source)
 		} else if _, err := os.Stat(s.Local(v.Source)); err != nil {
-			refusals = append(refusals, fmt.Sprintf("volumes.%s: it is external, so make its directory: %v", v.Name, err))
+			report{"volumes." + v.Name, &refusals, &warnings}.refuse("external", "make its directory first: %v", err)
 		}
 	}
 	var conflicts []string

@@ -35,7 +35,7 @@ func (r *rig) up() (string, error) {
 	if err := r.store.Read(); err != nil {
 		return "", err
 	}
-	changes, err := r.store.Prepare(app.Services, app.Volumes)
+	changes, err := r.store.Prepare(app, app.Services)
 	if err == nil {
 		err = changes.Apply(func(int, int) error { return nil })
 	}
@@ -146,5 +146,55 @@ func TestAChangedSecretChangesTheSpec(t *testing.T) {
 	}
 	if got, _ := os.ReadFile(r.store.SecretFile("shop_key")); string(got) != "two" {
 		t.Errorf("the secret is %q", got)
+	}
+}
+
+func TestAReaderRemovesNothingThatAnotherServiceHasWrittenTo(t *testing.T) {
+	r := newRig(t, `services: {db: {image: a, volumes: ["./data:/data"]}}`)
+	write(t, r.dir+"/data/version", "seed")
+	r.mustUp()
+	if err := os.Remove(r.dir + "/data/version"); err != nil {
+		t.Fatal(err)
+	}
+	r.text = `services: {backup: {image: a, volumes: [".:/all:ro"]}}`
+	r.mustUp()
+	r.want("data/version", "seed")
+}
+
+func TestAWriteDuringUpIsNotReplaced(t *testing.T) {
+	r := newRig(t, `services: {a: {image: a, volumes: ["./data:/data"]}}`)
+	write(t, r.dir+"/data/rows", "seed")
+	write(t, r.dir+"/data/open", "seed")
+	r.mustUp()
+	before, _ := os.Stat(r.copyOf("data/open"))
+	write(t, r.dir+"/data/rows", "edited")
+	if err := os.Chmod(r.dir+"/data/open", 0o600); err != nil {
+		t.Fatal(err)
+	}
+	app := mustTranslate(t, r.dir, r.text)
+	changes, err := r.store.Prepare(app, app.Services)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, r.copyOf("data/rows"), "live")
+	if err := changes.Apply(func(int, int) error { return nil }); err == nil {
+		t.Error("the conflict was not reported")
+	}
+	r.want("data/rows", "live")
+	if after, _ := os.Stat(r.copyOf("data/open")); !os.SameFile(before, after) || after.Mode() != 0o600 {
+		t.Errorf("a new mode has replaced the file, or it has the mode %v", after.Mode())
+	}
+}
+
+func TestWhatHasBecomeExternalIsNotForDownToRemove(t *testing.T) {
+	const service = "services: {a: {image: a, secrets: [key], volumes: ['db:/db']}}\n"
+	r := newRig(t, service+"secrets: {key: {file: ./key}}\nvolumes: {db: {}}")
+	write(t, r.dir+"/key", "one")
+	r.mustUp()
+	write(t, r.store.Local(r.store.Volumes[0])+"/rows", "live")
+	r.text = service + "secrets: {key: {external: true, name: shop_key}}\n" +
+		"volumes: {db: {external: true, name: shop_db}}"
+	if r.mustUp(); len(r.store.Volumes)+len(r.store.Secrets) > 0 {
+		t.Errorf("the project still has %q and %q", r.store.Volumes, r.store.Secrets)
 	}
 }

@@ -36,6 +36,8 @@ type App struct {
 	Volumes  []Volume   // the named ones that a service mounts
 	Defined  []string   // the names of all services, also those of other profiles
 	Warnings []string
+
+	project *types.Project // with what no service uses
 }
 
 // A Service is one job.
@@ -113,7 +115,8 @@ func (t *translation) report(section, name string) report {
 
 // Translate compiles a project. Its error is [Refusals].
 func Translate(project *types.Project, cluster Cluster) (*App, error) {
-	t := &translation{App: App{Name: project.Name}, cluster: cluster, project: project.WithoutUnnecessaryResources()}
+	t := &translation{cluster: cluster, project: project.WithoutUnnecessaryResources()}
+	t.App = App{Name: project.Name, project: project}
 	t.Defined = slices.Concat(project.ServiceNames(), project.DisabledServiceNames())
 	if len(project.Jobs) > 0 {
 		t.report("jobs", "").refuse("", "is not supported; write a spec of type batch or cron")

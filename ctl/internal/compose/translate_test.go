@@ -15,7 +15,8 @@ import (
 
 func write(t testing.TB, path, content string) {
 	t.Helper()
-	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o644)); err != nil {
+	err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o644))
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -190,6 +191,14 @@ volumes: {one: {}, both: {}, many: {}, said: {x-dc: {exclusive: false}}}
 	}
 }
 
+func TestAMountInsideADeclaredVolumeGivesAWarning(t *testing.T) {
+	app := mustTranslate(t, t.TempDir(), `services: {a: {image: a, volumes: ["./conf:/data/conf"]}}`)
+	warnings := app.Services[0].UseImage("a", map[string]struct{}{"/data": {}})
+	if len(warnings) != 1 || !strings.Contains(warnings[0], "/data/conf is mounted in it") {
+		t.Errorf("got %q", warnings)
+	}
+}
+
 func TestVariablesComeFromDotEnvAndFiles(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir+"/.env", "\ufeffTAG=17\r\nMEMORY=1g\r\n")
@@ -198,7 +207,7 @@ func TestVariablesComeFromDotEnvAndFiles(t *testing.T) {
 		"    env_file: db.env\r\n    environment: [B=own]\r\n")
 	spec := specOf(t, app.Services[0])
 	want := map[string]string{"A": "from file", "B": "own", ServiceVariable: "shop/db"}
-	if diff := cmp.Diff(spec.Env, want); diff != "" || app.Services[0].Image != "postgres:17" || spec.Need[work.Memory] != 1024 {
+	if diff := cmp.Diff(spec.Env, want); diff != "" || spec.Image != "postgres:17" || spec.Need[work.Memory] != 1024 {
 		t.Errorf("%s\n%s", diff, spec.YAML())
 	}
 }
