@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/ctl/internal/compose"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc/retry"
 )
 
@@ -107,15 +108,17 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 			old, err = p.job(s.Name)
 		}
 	}
-	same := old != nil && bytes.Equal(old.spec, s.spec) && (old.Desired == s.Replicas || old.Type == "system")
+	alike := old != nil && equalButForPeers(old.spec, s.spec) && (old.Desired == s.Replicas || old.Type == "system")
 	switch {
 	case err != nil:
 		return err
 	case s.Replicas == 0:
 		s.action = "stopped"
 		return nil
-	case same && (!old.ended() || s.Awaited && old.Phase == "succeeded"):
+	case alike && (!old.ended() && bytes.Equal(old.spec, s.spec) || s.Awaited && old.Phase == "succeeded"):
 		s.action, s.job = "unchanged", old
+	case alike && !old.ended():
+		s.action = "reconfigured"
 	case old != nil && !old.ended():
 		s.action = "updated"
 	default:
@@ -132,10 +135,20 @@ func (s *composeStep) submit(ctx context.Context, p *composeProject) (err error)
 			return err
 		}
 	}
-	if s.version, s.changed = s.job.Version, time.Now(); s.action == "updated" {
+	if s.version, s.changed = s.job.Version, time.Now(); s.action == "updated" || s.action == "reconfigured" {
 		s.version = old.Version + 1 // it may have been rolled back already
 	}
 	return nil
+}
+
+// equalButForPeers tells whether two specs differ at most in the lists that change in running tasks.
+func equalButForPeers(a, b []byte) bool {
+	if bytes.Equal(a, b) {
+		return true
+	}
+	first, err1 := jobspec.Parse(a)
+	second, err2 := jobspec.Parse(b)
+	return err1 == nil && err2 == nil && bytes.Equal(first.WithoutLivePeers().YAML(), second.WithoutLivePeers().YAML())
 }
 
 func (s *composeStep) look(p *composeProject) error {

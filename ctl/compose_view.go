@@ -6,9 +6,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -83,23 +85,47 @@ func composePs(ctx context.Context, c composeCall) error {
 	return t.print(c.Stdout, c.JSON)
 }
 
-// publishedPorts lists them by ready task, as ADDRESS:PORT->PORT.
+// publishedPorts lists them by ready task, as ADDRESS:PORT->PORT, followed by /udp if that applies.
 func (p *composeProject) publishedPorts(j *composeJob) map[string][]string {
 	byTask := map[string][]string{}
 	spec, err := jobspec.Parse(j.spec)
-	if err != nil {
+	if err != nil || len(spec.Publish) == 0 {
 		return nil
 	}
-	for _, port := range spec.Publish {
-		text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", spec.Name+":"+port.Name)) // an ended job has none
-		for line := range strings.Lines(string(text)) {
-			if words := strings.Fields(line); len(words) > 1 {
-				published := fmt.Sprintf("%s->%d", words[0], spec.Ports[spec.Port(port.Name)].Number)
-				byTask[words[1]] = append(byTask[words[1]], published)
+	text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", spec.Name)) // an ended job has none
+	for line := range strings.Lines(string(text)) {
+		words := strings.Fields(line)
+		if len(words) < 2 {
+			continue
+		}
+		node, _, _ := net.SplitHostPort(words[0])
+		for _, port := range spec.Published(taskPorts(filepath.Join(j.dir, "tasks", words[1]))) {
+			host, protocol := node, ""
+			if port.Loopback {
+				host = jobspec.Loopback
 			}
+			if port.UDP {
+				protocol = "/udp"
+			}
+			from, to := net.JoinHostPort(host, strconv.Itoa(port.Number)), spec.Ports[spec.Port(port.Name)].Number
+			byTask[words[1]] = append(byTask[words[1]], fmt.Sprintf("%s->%d%s", from, to, protocol))
 		}
 	}
 	return byTask
+}
+
+// taskPorts reads which ports of its node a task has. One that has just gone has none.
+func taskPorts(dir string) (ports []uint32) {
+	status, _ := os.ReadFile(filepath.Join(dir, "status"))
+	for line := range strings.Lines(string(status)) {
+		if numbers, found := strings.CutPrefix(line, "ports "); found {
+			for word := range strings.FieldsSeq(numbers) {
+				port, _ := strconv.ParseUint(word, 10, 16)
+				ports = append(ports, uint32(port))
+			}
+		}
+	}
+	return ports
 }
 
 func composeLogs(ctx context.Context, c composeCall) error {

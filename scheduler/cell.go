@@ -268,11 +268,13 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	if halted || was.Version != is.Version || was.Count != is.Count || was.Update != is.Update || was.FiredMs != is.FiredMs {
 		note(&news.Jobs, j.Id)
 	}
-	if !halted && was.Kill == is.Kill && slices.EqualFunc(was.Signals, is.Signals, func(a, b *work.Signal) bool { return a.Serial == b.Serial }) {
+	same := !halted && was.Kill == is.Kill &&
+		slices.EqualFunc(was.Signals, is.Signals, func(a, b *work.Signal) bool { return a.Serial == b.Serial })
+	if same && was.Version == is.Version {
 		return
 	}
 	for _, t := range j.Tasks {
-		if t.Active() {
+		if t.Active() && (!same || j.Versions[t.Version].HasLivePeers()) {
 			c.order(c.byID[t.Node], news)
 		}
 	}

@@ -43,14 +43,14 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	if slow := t.orders().al.GetBackupOf(); slow != 0 {
 		job.Env["DC_INDEX"] = fmt.Sprint(slow)
 	}
-	job.LowPorts = as.LowPorts
+	job.LowPorts, job.Peers = as.LowPorts, as.Peers
 	if spec.HasOwnAddress() {
 		job.Env["DC_ADDRESS"] = "0.0.0.0"
 	} else if spec.Private {
 		job.Env["DC_ADDRESS"] = privateAddress
 	}
 	listed := spec.ServicePorts()
-	for at, p := range slices.Concat(listed, spec.Publish) {
+	for at, p := range slices.Concat(listed, spec.PublishedPorts()) {
 		port := uint32(p.Number)
 		if port == 0 || spec.Private && at < len(listed) {
 			if port = a.freePort(); port == 0 {

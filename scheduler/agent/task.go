@@ -281,6 +281,9 @@ func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) 
 	}
 }
 
+// A peerSetter is a Process that can have a private network, as [driver.Process] can.
+type peerSetter interface{ SetPeers(*work.Peers) }
+
 // steering is what a process has been told.
 type steering struct {
 	*task
@@ -304,6 +307,9 @@ func (s *steering) steer() {
 		return
 	}
 	s.passBreakpoints(o)
+	if p, ok := p.(peerSetter); ok && o.as.Peers != nil {
+		p.SetPeers(o.as.Peers)
+	}
 	if frozen := o.as.Paused && !o.ends(); frozen != s.frozen || s.begun && s.adopted && !s.known {
 		s.frozen, s.known = frozen, s.begun
 		p.Freeze(frozen)

@@ -5,6 +5,10 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/work"
 )
 
 // An Extension adds something to every task of this node, or follows what tasks do. All fields are optional. Its
@@ -47,6 +51,19 @@ func (d *Driver) Running() []*Process {
 	slices.SortFunc(all, func(a, b *Process) int { return cmp.Compare(a.name, b.name) })
 	return all
 }
+
+// SetPeers changes whom a task with live peers reaches and accepts. It does not block.
+func (p *Process) SetPeers(peers *work.Peers) {
+	if old := p.peers.Swap(peers); old != peers && !proto.Equal(old, peers) {
+		chans.Wake(p.newPeers)
+	}
+}
+
+// NewPeers has a token when Peers have changed.
+func (p *Process) NewPeers() <-chan struct{} { return p.newPeers }
+
+// Peers are the last that this daemon has set.
+func (p *Process) Peers() *work.Peers { return p.peers.Load() }
 
 // PIDs lists the task's processes, as the daemon sees them.
 func (p *Process) PIDs() []int { return p.pids() }

@@ -14,6 +14,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/span"
 	"missingos/srv/dc/suspend"
+	"missingos/srv/dc/work"
 )
 
 // What the daemon keeps in a task's directory, beside the shim's files.
@@ -43,6 +44,8 @@ type Process struct {
 	timers    *suspend.Timers
 	exitWatch exitWatch
 	oom       oomState
+	peers     atomic.Pointer[work.Peers]
+	newPeers  chan struct{}
 
 	hasSessions, hasDebugger atomic.Bool // its shim can run sessions; one of them is a debugger
 	sessions                 atomic.Int32
@@ -55,7 +58,7 @@ type Process struct {
 func (d *Driver) newProcess(name string) *Process {
 	return &Process{
 		berth: &berth{}, driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
-		timers: suspend.New(), oom: oomState{killed: make(chan struct{})},
+		timers: suspend.New(), oom: oomState{killed: make(chan struct{})}, newPeers: make(chan struct{}, 1),
 	}
 }
 

@@ -42,6 +42,8 @@ type Task struct {
 	Via     *dc.Delegation // of the task's requests to /dc
 	// LowPorts lets the task publish privileged ports.
 	LowPorts bool `json:",omitempty"`
+	// Peers, if set, are those with which the task starts in place of its spec's.
+	Peers *work.Peers `json:"-"`
 	// Contained gives the task a user namespace, and enforces its disk.
 	Contained bool
 	// Secrets are the files of /run/secrets. They are never written to disk.

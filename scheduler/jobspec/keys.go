@@ -50,7 +50,7 @@ func (s *Spec) keys() []key {
 		{"accept", peers(&s.Accept, same), "jobs that may reach a private service: NAME (of its owner), OWNER/NAME"},
 		{"hosts", s.hosts(), "HOST: NAME, a host name for a service in connect, or for this job"},
 		{"expose", s.expose(), "what the jobs in accept reach: the named ports, or all TCP ports"},
-		{"publish", portList(&s.Publish), "NAME: NUMBER, 0 for any; the node's port for a port of a private task"},
+		{"publish", s.publish(), "NAME: [127.0.0.1:]NUMBER[/udp] ..., 0 for any; the node's ports for a private port"},
 		{"egress", boolean(&s.Egress), "a private task may use TCP and DNS outside the cluster"},
 		{
 			"ingress", s.ingress(),

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 var checkOwner = matching(`^[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}$`, "the name of a user, or a uid")
@@ -135,15 +136,27 @@ func (s *Spec) ServicePorts() []Port {
 	return s.Ports
 }
 
-// PublishedPort picks from a task's ports of its node the one that publishes the named port; 0 if there is none.
-func (s *Spec) PublishedPort(name string, ports []uint32) uint32 {
-	at := slices.IndexFunc(s.Publish, func(p Port) bool { return p.Name == name })
-	if first := len(s.ServicePorts()); at >= 0 && first+at < len(ports) {
-		return ports[first+at]
-	}
-	return 0
-}
-
 // HasOwnAddress tells whether connections reach a private task at the address of its link, and not on its loopback.
 // Servers that are made for containers trust the clients that come from there.
 func (s *Spec) HasOwnAddress() bool { return s.ExposeAll || len(s.Publish) > 0 }
+
+// HasLivePeers tells whether connect, accept and hosts change in running tasks. Release 0.12 has no such spec.
+func (s *Spec) HasLivePeers() bool { return s.ExposeAll }
+
+// WithoutLivePeers is a copy of s without the lists that change in running tasks.
+func (s *Spec) WithoutLivePeers() *Spec {
+	rest := *s
+	if s.HasLivePeers() {
+		rest.Connect, rest.Accept, rest.Hosts = nil, nil, nil
+	}
+	return &rest
+}
+
+// Peers are the spec's connect, accept and hosts.
+func (s *Spec) Peers() *work.Peers {
+	p := &work.Peers{Connect: s.Connect, Accept: s.Accept, Hosts: map[string]string{}}
+	for _, a := range s.Hosts {
+		p.Hosts[a.Host] = a.Job
+	}
+	return p
+}

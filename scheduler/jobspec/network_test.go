@@ -48,6 +48,9 @@ func TestPrivateNetworks(t *testing.T) {
 		{text: private + "expose: all", want: dc.Invalid, says: "expose needs a service"},
 		{text: "command: [a]\negress: true", want: dc.Invalid, says: "egress needs network: private"},
 		{text: server + "publish: {http: 8080}", says: "publish: {http: 8080}\n"},
+		{text: server + "publish: {http: '127.0.0.1:80  81 80/udp'}", says: "127.0.0.1:80 81 80/udp"},
+		{text: server + "publish: {http: 127.0.0.1:80 80}", want: dc.Invalid, says: "80 is given twice"},
+		{text: server + "publish: {http: 192.0.2.1:80}", want: dc.Invalid, says: "is not [127.0.0.1:]NUMBER[/udp]"},
 		{text: server + "publish: {db: 0}", want: dc.Invalid, says: "publish needs its port"},
 		{text: server + "ingress: {host: Shop.example}", says: "ingress: [{host: shop.example, path: /}]\n"},
 		{
@@ -76,7 +79,7 @@ func TestPrivateNetworks(t *testing.T) {
 	if len(s.StaticPorts()) > 0 || !slices.Contains(s.Requires(), Constraint{SandboxLabel, "==", "true"}) {
 		t.Errorf("a private service reserves the host's ports %v, and requires %v", s.StaticPorts(), s.Requires())
 	}
-	if got := read(t, server+"publish: {http: 8080}").Spec.StaticPorts(); !slices.Equal(got, []uint32{8080}) {
+	if got := read(t, server+"publish: {http: 8080 8080/udp}").Spec.StaticPorts(); !slices.Equal(got, []uint32{8080}) {
 		t.Errorf("a service that publishes port 8080 reserves %v", got)
 	}
 	for _, key := range []string{"hosts: {a: a}", "expose: all", "publish: {http: 0}", "egress: true", "ingress: a"} {
@@ -87,5 +90,15 @@ func TestPrivateNetworks(t *testing.T) {
 	// A key that is printed unasked would change the digest of every service, and restart it at its next update.
 	if got := string(read(t, "command: [a]\nnetwork: host").Text); strings.Contains(got, "network") {
 		t.Errorf("the default network is printed: %q", got)
+	}
+}
+
+func TestPeersAreLeftOutOfTheDigestOnlyWithExposeAll(t *testing.T) {
+	const server = "command: [a]\nnetwork: private\ntype: service\nports: {http: 80}\n"
+	const peers = "connect: [db]\naccept: [web]\nhosts: {db: db}\n"
+	for spec, want := range map[string]bool{server: false, server + "expose: all\n": true} {
+		if got := slices.Equal(read(t, spec).Spec.Shape().Digest, read(t, spec+peers).Spec.Shape().Digest); got != want {
+			t.Errorf("%q: the digest is the same with peers: %t", spec, got)
+		}
 	}
 }

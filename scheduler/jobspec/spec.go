@@ -53,9 +53,9 @@ type Spec struct {
 	Private         bool     // tasks have a network of their own
 	Connect, Accept []string // the services that they reach, and the jobs that reach them
 
-	Hosts     []Alias // sorted by host name
-	ExposeAll bool    // the jobs in Accept reach every TCP port
-	Publish   []Port  // names in Ports, with the numbers that they have on the node
+	Hosts     []Alias       // sorted by host name
+	ExposeAll bool          // the jobs in Accept reach every TCP port
+	Publish   []Publication // those of one port are adjacent
 	Egress    bool
 	Ingress   []Route // sorted by host and path
 
@@ -159,10 +159,10 @@ func (s *Spec) Port(name string) int {
 func (s *Spec) StaticPorts() (ports []uint32) {
 	onHost := s.Ports
 	if s.Private {
-		onHost = s.Publish
+		onHost = s.PublishedPorts()
 	}
 	for _, p := range onHost {
-		if p.Number != 0 {
+		if p.Number != 0 && !slices.Contains(ports, uint32(p.Number)) { // it may be published for TCP and for UDP
 			ports = append(ports, uint32(p.Number))
 		}
 	}
@@ -189,7 +189,7 @@ func (s *Spec) Requires() []Constraint {
 
 // Shape is what the state machine needs of s.
 func (s *Spec) Shape() *work.Shape {
-	alike := *s
+	alike := s.WithoutLivePeers()
 	alike.Name, alike.Count, alike.Parallel, alike.After, alike.Update = "", 1, 0, nil, Update{}
 	alike.PullSecret = ""
 	digest := sha256.Sum256(alike.YAML())

@@ -120,7 +120,7 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
 			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
 			as.Breakpoints, as.LowPorts = j.Breakpoints, a.Version.Record.AnyLocal
-			as.Image = a.Version.Record.Image
+			as.Image, as.Peers = a.Version.Record.Image, latestPeers(a.Version)
 			if withVersions {
 				as.Version, as.Delegation = a.Version.Record.Number, a.Version.Record.Delegation
 			}

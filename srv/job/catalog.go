@@ -149,10 +149,12 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 	return s
 }
 
-// publishedAt is the address at which a task publishes the named port, or "".
+// publishedAt is the address at which a task publishes the named port in TCP for other machines, or "".
 func publishedAt(n *scheduler.Node, v *scheduler.Version, task *work.Task, name string) string {
-	if port := v.PublishedPort(name, task.Ports); port != 0 {
-		return net.JoinHostPort(n.Host, strconv.Itoa(int(port)))
+	for _, p := range v.Published(task.Ports) {
+		if p.Name == name && !p.Loopback && !p.UDP {
+			return net.JoinHostPort(n.Host, strconv.Itoa(p.Number))
+		}
 	}
 	return ""
 }

@@ -81,6 +81,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err := t.checkRoutes(name, p.UID, spec); err != nil {
 		return nil, err
 	}
+	digestRights(c, spec)
 	if err := t.digestSubject(c); err != nil {
 		return nil, err
 	}

@@ -12,7 +12,8 @@ import (
 // of use only if clients then find another task; otherwise it would only make the service's outage longer.
 func withdrawDelay(v *scheduler.Version, t *work.Task) time.Duration {
 	j := v.Job
-	reachable := len(v.Ports)+len(t.Ports) > 0 && !v.Private || len(v.Accept)+len(v.Publish)+len(v.Ingress) > 0
+	reachable := len(v.Ports)+len(t.Ports) > 0 && !v.Private || v.HasLivePeers() ||
+		len(v.Accept)+len(v.Publish)+len(v.Ingress) > 0
 	switch {
 	case t.Staying() && j.Phase != work.Job_STOPPING:
 		return 0

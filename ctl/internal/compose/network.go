@@ -11,6 +11,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"gopkg.in/yaml.v3"
+
+	"missingos/scheduler/jobspec"
 )
 
 func (t *translation) checkNetworks() {
@@ -89,7 +91,7 @@ func hostNames(from, to *types.ServiceConfig) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// addPort returns the name of a TCP port of the task.
+// addPort returns the name of a port of the task. UDP shares it, since a spec has each number once.
 func (s *Service) addPort(number uint32) string {
 	name := fmt.Sprint("tcp", number)
 	s.spec.Ports[name] = number
@@ -100,19 +102,20 @@ func (s *Service) publish(r report, c types.ServicePortConfig) {
 	const key = "ports"
 	address, _ := netip.ParseAddr(cmp.Or(c.HostIP, "0.0.0.0"))
 	published := cmp.Or(c.Published, "0")
-	switch _, err := strconv.ParseUint(published, 10, 16); {
-	case cmp.Or(c.Protocol, "tcp") != "tcp":
-		r.refuse(key, "%d/%s: only TCP can be published; use network_mode: host", c.Target, c.Protocol)
+	number, err := strconv.ParseUint(published, 10, 16)
+	p := jobspec.Publication{Loopback: address.String() == jobspec.Loopback, UDP: c.Protocol == "udp"}
+	switch p.Number = int(number); {
+	case cmp.Or(c.Protocol, "tcp") != "tcp" && !p.UDP:
+		r.refuse(key, "%d/%s: only TCP and UDP can be published; use network_mode: host", c.Target, c.Protocol)
 	case err != nil:
 		r.refuse(key, "%s:%d: publish it on one port, or leave the number out for any", published, c.Target)
-	case !address.IsUnspecified():
-		r.refuse(key, "%s: a task may run on any node; leave the address out", c.HostIP)
+	case !address.IsUnspecified() && !p.Loopback:
+		r.refuse(key, "%s: a task may run on any node; leave the address out, or use %s", c.HostIP, jobspec.Loopback)
 	default:
 		name := s.addPort(c.Target)
-		if other, twice := s.spec.Publish[name]; twice && other != published {
-			r.refuse(key, "%d is published on both %s and %s; choose one", c.Target, other, published)
+		if words := strings.Fields(s.spec.Publish[name]); !slices.Contains(words, p.String()) { // as for 0.0.0.0 and ::
+			s.spec.Publish[name] = strings.Join(append(words, p.String()), " ")
 		}
-		s.spec.Publish[name] = published
 	}
 }
 

@@ -77,6 +77,7 @@ func TestKeysOfAService(t *testing.T) {
 		`deploy: {update_config: {failure_action: pause}}`: `rollback: false`,
 		`platform: linux/arm64/v8`:                         `"arch == arm64"`,
 		`ports: ["8080:80", "9000"]`:                       `ports: {tcp80: 80, tcp9000: 9000}; publish: {tcp80: 8080, tcp9000: 0}`,
+		`ports: ["127.0.0.1:81:80", "82:80", "82:80/udp"]`: `127.0.0.1:81 82 82/udp`,
 		`network_mode: host`:                               `!network:; !egress`,
 		`network_mode: none`:                               `network: private; !egress; !expose`,
 		`healthcheck: {retries: 9}`:                        `failures: 9; !interval`,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,9 +26,10 @@ const (
 // A session is this daemon's connection to one proxy.
 type session struct {
 	*Networks
-	task   *driver.Task
-	conn   *net.UnixConn
-	settle func()
+	process *driver.Process
+	task    *driver.Task
+	conn    *net.UnixConn
+	settle  func()
 }
 
 // begin attends to a task's proxy in the background.
@@ -64,7 +66,7 @@ func (n *Networks) awaitSettled(p *driver.Process) {
 func (n *Networks) attend(p *driver.Process, child *os.Process, settle func()) {
 	conn, err := p.DialProxy()
 	if err == nil {
-		err = (&session{n, p.Task(), conn, settle}).run(&child)
+		err = (&session{n, p, p.Task(), conn, settle}).run(&child)
 	}
 	if n.ctx.Err() != nil {
 		return
@@ -85,13 +87,9 @@ func (s *session) run(child **os.Process) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { s.conn.Close() })
 	senders.Go(func() { s.sendCredentials(ctx) })
-	for _, item := range s.task.Spec.Connect {
-		_, name := proxy.SplitOwner(item)
-		senders.Go(func() {
-			s.cfg.Watch(ctx, name, func(endpoints []proxy.Endpoint) {
-				s.send(proxy.Update{Service: &proxy.Service{Name: name, Endpoints: endpoints}})
-			})
-		})
+	live := s.task.Spec.HasLivePeers()
+	if !live {
+		senders.Go(func() { s.followPeers(ctx, s.task.Spec.Connect) })
 	}
 	questions := make(chan struct{}, maxQuestions)
 	for in := json.NewDecoder(s.conn); ; {
@@ -99,8 +97,13 @@ func (s *session) run(child **os.Process) error {
 		switch err := in.Decode(&r); {
 		case err != nil:
 			return err
-		case r.PID > 0 && *child == nil:
-			*child, _ = os.FindProcess(r.PID)
+		case r.PID > 0:
+			if *child == nil {
+				*child, _ = os.FindProcess(r.PID)
+			}
+			if live { // only the proxy knows what an earlier daemon has told it
+				senders.Go(func() { s.followPeers(ctx, r.Connect) })
+			}
 		case r.Settled:
 			s.settle()
 		case r.Note != "":
@@ -113,6 +116,48 @@ func (s *session) run(child **os.Process) error {
 			})
 		}
 	}
+}
+
+// followPeers sends the endpoints of the services in connect, and passes on each change of the task's peers.
+func (s *session) followPeers(ctx context.Context, connect []string) {
+	stops := map[string]func(){} // by item of connect
+	for {
+		for _, item := range connect {
+			if stops[item] == nil {
+				stops[item] = s.watch(ctx, item)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			for _, stop := range stops {
+				stop()
+			}
+			return
+		case <-s.process.NewPeers():
+		}
+		peers := s.process.Peers()
+		connect = peers.Connect
+		for item, stop := range stops {
+			if !slices.Contains(connect, item) {
+				stop()
+				delete(stops, item)
+			}
+		}
+		s.send(proxy.Update{Peers: &proxy.Peers{Connect: connect, Accept: peers.Accept, Aliases: peers.Hosts}})
+	}
+}
+
+// watch sends the endpoints of an item of connect. None is sent after stop has returned.
+func (s *session) watch(ctx context.Context, item string) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	_, name := proxy.SplitOwner(item)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		s.cfg.Watch(ctx, name, func(endpoints []proxy.Endpoint) {
+			s.send(proxy.Update{Service: &proxy.Service{Name: name, Endpoints: endpoints}})
+		})
+	})
+	return func() { cancel(); watching.Wait() }
 }
 
 // send blocks while the proxy does not read. The connection keeps concurrent writes apart, and run sees errors.

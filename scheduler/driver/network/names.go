@@ -13,7 +13,8 @@ import (
 	"missingos/scheduler/jobspec"
 )
 
-// hostNames gives the addresses of the names that a private task resolves besides NAME.svc.dc.
+// hostNames gives the addresses of the names that a private task resolves besides NAME.svc.dc, as far as they never
+// change.
 func hostNames(s *jobspec.Spec) map[string]netip.Addr {
 	own := netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	names := map[string]netip.Addr{"localhost": own}
@@ -23,7 +24,7 @@ func hostNames(s *jobspec.Spec) map[string]netip.Addr {
 	if name, err := os.Hostname(); err == nil && name != "" && name != "localhost" { // the sandbox has the host's
 		names[strings.ToLower(name)] = own
 	}
-	for _, a := range s.Hosts {
+	for _, a := range s.WithoutLivePeers().Hosts {
 		if names[a.Host] = own; a.Job != s.Name {
 			names[a.Host] = proxy.HeldAddress(s.Connect, a.Job)
 		}
@@ -31,10 +32,12 @@ func hostNames(s *jobspec.Spec) map[string]netip.Addr {
 	return names
 }
 
+func mayHaveHosts(s *jobspec.Spec) bool { return len(s.Hosts) > 0 || s.HasLivePeers() }
+
 // hostsFile replaces the host's /etc/hosts, whose entries would hide those of the spec, and whose addresses an image
 // cannot reach.
 func hostsFile(t *driver.Task) (text []byte) {
-	if s := t.Spec; !s.Private || s.Image == "" && len(s.Hosts) == 0 {
+	if s := t.Spec; !s.Private || s.Image == "" && !mayHaveHosts(s) {
 		return nil
 	}
 	names := hostNames(t.Spec)

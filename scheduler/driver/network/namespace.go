@@ -88,7 +88,7 @@ func (g *gateway) attach(s *jobspec.Spec) error {
 		return err
 	}
 	servesDNS := slices.ContainsFunc(s.Ports, func(p jobspec.Port) bool { return p.Number == proxy.ResolverPort })
-	if len(s.Hosts) > 0 && !servesDNS {
+	if mayHaveHosts(s) && !servesDNS {
 		if g.localResolver, err = resolverSocket(dockerResolver); err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (g *gateway) create(task *os.File, s *jobspec.Spec) (err error) {
 	if err != nil {
 		return err
 	}
-	if len(s.Connect) > 0 || s.Egress {
+	if len(s.Connect) > 0 || s.Egress || s.HasLivePeers() {
 		if g.cannotHold = g.holdSYNs(); g.cannotHold != nil && (s.Egress || len(s.Hosts) > 0) {
 			return fmt.Errorf("hosts and egress do not work on this node: %w", g.cannotHold)
 		}

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 	"missingos/srv/pki"
@@ -111,20 +113,14 @@ func (n *Networks) open(p *driver.Process) error {
 	defer g.close()
 	setup := n.setup(t)
 	files := []*os.File{shim, namespace, g.namespace, g.resolver}
-	for at, port := range t.Ports {
-		host := n.cfg.Host
-		if at >= len(setup.Ports) {
-			if host, err = n.publishOn(t, port); err != nil {
-				return err
-			}
-		}
-		l, err := n.listen(host, port)
-		if err != nil {
-			return err
-		}
-		defer l.Close()
-		files = append(files, l)
+	sockets, err := n.openPorts(t)
+	for _, socket := range sockets {
+		defer socket.Close()
 	}
+	if err != nil {
+		return err
+	}
+	files = append(files, sockets...)
 	if setup.Holds = g.syns != nil; setup.Holds {
 		files = append(files, g.syns, g.raw)
 	} else if g.cannotHold != nil {
@@ -144,12 +140,41 @@ func (n *Networks) open(p *driver.Process) error {
 	return err
 }
 
+// openPorts opens a task's ports of the node, in the order of proxy.FirstPortFD. With an error it returns those that it
+// has opened.
+func (n *Networks) openPorts(t *driver.Task) ([]*os.File, error) {
+	var streams, datagrams []*os.File
+	for _, port := range t.Ports[:len(t.Spec.ServicePorts())] {
+		l, err := n.listen(n.cfg.Host, port)
+		if err != nil {
+			return streams, err
+		}
+		streams = append(streams, l)
+	}
+	for _, p := range t.Spec.Published(t.Ports) {
+		socket, err := n.publish(t, p)
+		switch {
+		case err != nil:
+			return append(streams, datagrams...), err
+		case p.UDP:
+			datagrams = append(datagrams, socket)
+		default:
+			streams = append(streams, socket)
+		}
+	}
+	return append(streams, datagrams...), nil
+}
+
 // setup is what a proxy takes from its task.
 func (n *Networks) setup(t *driver.Task) proxy.Setup {
 	s := t.Spec
 	setup := proxy.Setup{
 		Cluster: n.cfg.Cluster, Job: t.Job, Connect: s.Connect, Accept: s.Accept,
 		OwnAddress: s.HasOwnAddress(), HasGateway: needsGateway(s), Hosts: hostNames(s),
+	}
+	if s.HasLivePeers() {
+		peers := cmp.Or(t.Peers, s.Peers())
+		setup.Connect, setup.Accept, setup.Aliases = peers.Connect, peers.Accept, peers.Hosts
 	}
 	for at := range s.Ports {
 		setup.Ports = append(setup.Ports, t.ListenPort(at))
@@ -158,7 +183,11 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 		setup.Ports = append(setup.Ports, proxy.AnyPort)
 	}
 	for _, p := range s.Publish {
-		setup.Published = append(setup.Published, t.ListenPort(s.Port(p.Name)))
+		if port := t.ListenPort(s.Port(p.Name)); p.UDP {
+			setup.PublishedUDP = append(setup.PublishedUDP, port)
+		} else {
+			setup.Published = append(setup.Published, port)
+		}
 	}
 	for _, r := range s.Ingress {
 		setup.Ingress = append(setup.Ingress, t.ListenPort(s.Port(r.Port)))
@@ -172,17 +201,29 @@ func (n *Networks) setup(t *driver.Task) proxy.Setup {
 	return setup
 }
 
-// publishOn gives the address on which a port is published, if the task may have that port.
-func (n *Networks) publishOn(t *driver.Task, port uint32) (host string, _ error) {
+// publish opens a published port, if the task may have it.
+func (n *Networks) publish(t *driver.Task, p jobspec.Publication) (*os.File, error) {
 	first := 1024
 	if text, err := os.ReadFile(unprivilegedPortFile); err == nil {
 		_, _ = fmt.Sscan(string(text), &first)
 	}
-	if int(port) < first && !t.LowPorts && (t.Owner.Uid != 0 || t.Contained) {
-		return "", fmt.Errorf("publish: only root may have port %d; choose one from %d on, or use the ingress",
-			port, first)
+	if p.Number < first && !t.LowPorts && (t.Owner.Uid != 0 || t.Contained) {
+		return nil, fmt.Errorf("publish: only root may have port %d; choose one from %d on, or use the ingress",
+			p.Number, first)
 	}
-	return proxy.PublicHost(n.cfg.Host), nil
+	host := proxy.PublicHost(n.cfg.Host)
+	if p.Loopback {
+		host = jobspec.Loopback
+	}
+	if !p.UDP {
+		return n.listen(host, uint32(p.Number))
+	}
+	socket, err := net.ListenPacket("udp", net.JoinHostPort(host, strconv.Itoa(p.Number)))
+	if err != nil {
+		return nil, err
+	}
+	defer socket.Close()
+	return socket.(*net.UDPConn).File()
 }
 
 // openShim opens a pidfd of a task's shim, and its network namespace.

@@ -62,8 +62,8 @@ func (p *proxy) answer(network string, query []byte) ([]byte, error) {
 	}}
 	full := strings.ToLower(q.Name.String())
 	name, isService := strings.CutSuffix(full, ".svc.dc.")
-	address, isHost := p.Hosts[strings.TrimSuffix(full, ".")]
-	switch s := p.services[name]; {
+	address, isHost := p.hostAddress(strings.TrimSuffix(full, "."))
+	switch s := p.lookUp(name); {
 	case header.OpCode != 0:
 		m.RCode = dnsmessage.RCodeNotImplemented
 	case isHost:

@@ -112,14 +112,12 @@ func (p *proxy) forwardHeld(f *heldFlow) {
 
 // connectTo connects to what an address stands for.
 func (p *proxy) connectTo(to netip.AddrPort) (leg, error) {
-	for _, s := range p.services {
-		if s.heldAddress == to.Addr() {
-			server, err := p.connectToPort(s, int(to.Port()))
-			if err != nil {
-				p.note("connect "+s.name, nil, "cannot connect to %s.svc.dc:%d: %v", s.name, to.Port(), err)
-			}
-			return server, err
+	if s := p.heldAt(to.Addr()); s != nil {
+		server, err := p.connectToPort(s, int(to.Port()))
+		if err != nil {
+			p.note("connect "+s.name, nil, "cannot connect to %s.svc.dc:%d: %v", s.name, to.Port(), err)
 		}
+		return server, err
 	}
 	if p.Egress == nil || !isOutside(to.Addr()) {
 		return leg{}, errors.New("no such address")

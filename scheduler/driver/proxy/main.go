@@ -50,6 +50,13 @@ func open() (_ *proxy, err error) {
 		}
 		p.ports, next = append(p.ports, l.(*net.TCPListener)), next+1
 	}
+	for range setup.PublishedUDP {
+		socket, err := inherit(next, net.FilePacketConn)
+		if err != nil {
+			return nil, err
+		}
+		p.datagrams, next = append(p.datagrams, socket.(*net.UDPConn)), next+1
+	}
 	if p.task, err = enter(TaskFD); err != nil {
 		return nil, err
 	}
@@ -108,7 +115,7 @@ func inherit[T any](fd int, convert func(*os.File) (T, error)) (T, error) {
 	return convert(f)
 }
 
-// A namespace is a Control function for net.Dialer and net.ListenConfig, which moves their TCP socket into a network
+// A namespace is a Control function for net.Dialer and net.ListenConfig, which moves their IPv4 socket into a network
 // namespace.
 type namespace func(network, address string, socket syscall.RawConn) error
 
@@ -138,10 +145,17 @@ func socketThread(prepare func() error) (namespace, error) {
 }
 
 func replaceSocket(old int) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	kind, err := unix.GetsockoptInt(old, unix.SOL_SOCKET, unix.SO_TYPE)
+	if err != nil {
+		return err
+	}
+	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	return cmp.Or(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Dup3(fd, old, unix.O_CLOEXEC))
+	if kind == unix.SOCK_STREAM { // UDP sockets with this option could be given the same port
+		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
+	}
+	return cmp.Or(err, unix.Dup3(fd, old, unix.O_CLOEXEC))
 }

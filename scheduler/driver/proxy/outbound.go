@@ -28,6 +28,7 @@ const (
 
 // A service is one of those that the task may connect to. proxy.mu guards the fields from known on.
 type service struct {
+	item                 string // of connect
 	name, owner          string // the owner may be empty
 	address, heldAddress netip.Addr
 
@@ -39,10 +40,12 @@ type service struct {
 	listeners map[int]*net.TCPListener
 }
 
-func newService(item string, address netip.Addr) *service {
+func newService(item string, number byte) *service {
 	owner, name := SplitOwner(item)
 	return &service{
-		name: name, owner: owner, address: address, turns: map[string]uint{}, listeners: map[int]*net.TCPListener{},
+		item: item, name: name, owner: owner,
+		address: addressIn(ServiceRange, number), heldAddress: addressIn(HeldRange, number),
+		turns: map[string]uint{}, listeners: map[int]*net.TCPListener{},
 	}
 }
 

@@ -19,7 +19,7 @@ const (
 	TaskFD                 // the task's network namespace
 	GatewayFD              // the gateway's; closed unless Setup.HasGateway
 	ResolverFD             // a UDP socket in it, likewise
-	FirstPortFD            // a TCP listener of the host for each of Setup.Ports and Published; see also Holds
+	FirstPortFD            // a socket of the host for each of Setup.Ports, Published and PublishedUDP, then the others
 )
 
 // Argument, as the last on its command line, makes the shim's program a proxy.
@@ -45,7 +45,7 @@ var (
 // ResolverPort is that of DNS.
 const ResolverPort = 53
 
-// HeldAddress is the address in HeldRange of a service in connect.
+// HeldAddress is the address in HeldRange of a service in the connect with which a task has started.
 func HeldAddress(connect []string, name string) netip.Addr {
 	address := HeldRange.Addr()
 	for _, item := range connect {
@@ -76,6 +76,9 @@ type Setup struct {
 	OwnAddress bool                  `json:",omitempty"` // the task is dialled at TaskAddress, from the gateway
 	Hosts      map[string]netip.Addr `json:",omitempty"` // further names that the task resolves
 	Egress     *Egress               `json:",omitempty"`
+
+	Aliases      map[string]string `json:",omitempty"` // see Peers
+	PublishedUDP []int             `json:",omitempty"` // like Published
 
 	HasGateway bool `json:",omitempty"`
 	// Holds says that two more descriptors follow: a packet socket for the task's SYNs, and a raw IP socket. If the
@@ -108,10 +111,17 @@ type Update struct {
 	Credential *Credential `json:",omitempty"`
 	Service    *Service    `json:",omitempty"`
 	Verdict    *Verdict    `json:",omitempty"`
+	Peers      *Peers      `json:",omitempty"`
 
 	// Only the ingress gets these.
 	Routes      *Routes      `json:",omitempty"`
 	Certificate *Certificate `json:",omitempty"`
+}
+
+// Peers replace the lists in Setup.
+type Peers struct {
+	Connect, Accept []string
+	Aliases         map[string]string // by host name, a service in Connect or the job itself
 }
 
 // A Credential is the job's identity. Keys and certificates are in DER.
@@ -154,6 +164,7 @@ type Verdict struct {
 // A Report goes from the proxy to the daemon, as a line of JSON.
 type Report struct {
 	PID     int        `json:",omitempty"` // in the first of a connection
+	Connect []string   `json:",omitempty"` // likewise: the list that holds now
 	Ask     *Placement `json:",omitempty"`
 	Note    string     `json:",omitempty"` // for the job's log
 	Refused *pki.Job   `json:",omitempty"` // with Note: whose connection was refused

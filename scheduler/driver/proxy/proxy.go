@@ -18,6 +18,7 @@ import (
 // Limits of one task's proxy.
 const (
 	MaxConnections = 4096 // in each direction; more are reset
+	MaxFlows       = 1024 // clients of one published UDP port; a new one replaces the one that was idle longest
 	MaxListeners   = 1024 // ports of one service that can be dialled
 )
 
@@ -33,6 +34,7 @@ type proxy struct {
 	Setup
 	control                net.Listener
 	ports                  []*net.TCPListener // for Ports, and then for Published
+	datagrams              []*net.UDPConn     // for PublishedUDP
 	resolvers              []net.PacketConn
 	streamResolver         *net.TCPListener // nil without Egress
 	held                   *held            // nil without Holds
@@ -46,7 +48,9 @@ type proxy struct {
 	mu       sync.Mutex
 	changed  chan struct{} // closed and replaced when one of the fields below has changed
 	identity *identity
-	services map[string]*service // by name; the map itself does not change
+	peers    Peers
+	services map[string]*service // those of peers.Connect, by name
+	numbers  map[string]byte     // by name, the last byte of a service's addresses; also of those that were removed
 	verdicts map[Placement]verdict
 	daemon   net.Conn // nil while there is none
 	ended    bool     // the task has
@@ -58,15 +62,9 @@ func newProxy(setup Setup) *proxy {
 	p := &proxy{
 		Setup: setup, inbound: make(chan struct{}, MaxConnections), outbound: make(chan struct{}, MaxConnections),
 		reports: make(chan Report, maxReports), changed: make(chan struct{}),
-		services: map[string]*service{}, verdicts: map[Placement]verdict{},
+		services: map[string]*service{}, numbers: map[string]byte{}, verdicts: map[Placement]verdict{},
 	}
-	address := ServiceRange.Addr()
-	for _, item := range setup.Connect {
-		address = address.Next()
-		s := newService(item, address)
-		s.heldAddress = HeldAddress(setup.Connect, s.name)
-		p.services[s.name] = s
-	}
+	p.setPeersLocked(Peers{setup.Connect, setup.Accept, setup.Aliases})
 	return p
 }
 
@@ -89,6 +87,9 @@ func (p *proxy) start() {
 	for i, port := range p.Published {
 		p.serve(p.ports[len(p.Ports)+i], func(c *net.TCPConn) { p.admitPlain(c, port) })
 	}
+	for i, port := range p.PublishedUDP {
+		go p.serveDatagrams(p.datagrams[i], port)
+	}
 }
 
 // drain is called when the task has ended. Connections that it has made are still passed on: it may have connected,
@@ -96,6 +97,9 @@ func (p *proxy) start() {
 func (p *proxy) drain() {
 	for _, l := range p.ports {
 		l.Close()
+	}
+	for _, socket := range p.datagrams {
+		socket.Close()
 	}
 	if p.streamResolver != nil {
 		p.streamResolver.Close()
@@ -208,10 +212,13 @@ func (p *proxy) serveDaemons() {
 }
 
 func (p *proxy) talk(c net.Conn) {
+	p.mu.Lock()
+	first := Report{PID: os.Getpid(), Connect: p.peers.Connect}
+	p.mu.Unlock()
 	gone := make(chan struct{})
 	go func() {
 		out := json.NewEncoder(c)
-		for r := (Report{PID: os.Getpid()}); out.Encode(r) == nil; {
+		for r := first; out.Encode(r) == nil; {
 			select {
 			case r = <-p.reports:
 			case <-gone:
@@ -245,6 +252,8 @@ func (p *proxy) apply(u Update) (err error) {
 			p.forgetVerdictsLocked()
 		case u.Service != nil:
 			err = p.setServiceLocked(u.Service)
+		case u.Peers != nil:
+			p.setPeersLocked(*u.Peers)
 		case u.Verdict != nil:
 			p.setVerdictLocked(*u.Verdict)
 		}

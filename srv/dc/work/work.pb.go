@@ -681,7 +681,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32, 0}
+	return file_work_proto_rawDescGZIP(), []int{33, 0}
 }
 
 type LocalVolume_State int32
@@ -733,7 +733,7 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41, 0}
+	return file_work_proto_rawDescGZIP(), []int{42, 0}
 }
 
 // A Job is one run of a name.
@@ -3293,6 +3293,7 @@ type Assignment struct {
 	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"` // see Version
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	LowPorts      bool                   `protobuf:"varint,30,opt,name=low_ports,json=lowPorts,proto3" json:"low_ports,omitempty"` // its tasks may publish privileged ports
+	Peers         *Peers                 `protobuf:"bytes,31,opt,name=peers,proto3" json:"peers,omitempty"`                        // replace those of a spec with expose: all; without them, running tasks keep what they have
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3432,6 +3433,74 @@ func (x *Assignment) GetLowPorts() bool {
 	return false
 }
 
+func (x *Assignment) GetPeers() *Peers {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
+// Peers are a spec's connect, accept and hosts.
+type Peers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Connect       []string               `protobuf:"bytes,1,rep,name=connect,proto3" json:"connect,omitempty"`
+	Accept        []string               `protobuf:"bytes,2,rep,name=accept,proto3" json:"accept,omitempty"`
+	Hosts         map[string]string      `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the job for each host name
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Peers) Reset() {
+	*x = Peers{}
+	mi := &file_work_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Peers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Peers) ProtoMessage() {}
+
+func (x *Peers) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Peers.ProtoReflect.Descriptor instead.
+func (*Peers) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Peers) GetConnect() []string {
+	if x != nil {
+		return x.Connect
+	}
+	return nil
+}
+
+func (x *Peers) GetAccept() []string {
+	if x != nil {
+		return x.Accept
+	}
+	return nil
+}
+
+func (x *Peers) GetHosts() map[string]string {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
 type Allocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Task          uint32                 `protobuf:"varint,1,opt,name=task,proto3" json:"task,omitempty"`
@@ -3448,7 +3517,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3529,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3542,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3548,7 +3617,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3629,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3642,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3645,7 +3714,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3657,7 +3726,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3670,7 +3739,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3713,7 +3782,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3725,7 +3794,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3738,7 +3807,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3777,7 +3846,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3858,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3871,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3860,7 +3929,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +3941,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +3954,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3927,7 +3996,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4008,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4021,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -3988,7 +4057,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4000,7 +4069,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4013,7 +4082,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -4049,7 +4118,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4130,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4143,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -4112,7 +4181,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4124,7 +4193,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4137,7 +4206,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4195,7 +4264,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4276,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4289,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4312,7 +4381,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4393,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4406,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4373,7 +4442,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4454,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4467,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4452,7 +4521,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4533,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4546,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41}
+	return file_work_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -4581,7 +4650,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4593,7 +4662,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[43]
+	mi := &file_work_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4628,7 +4697,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4709,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[45]
+	mi := &file_work_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4722,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33, 0}
+	return file_work_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -5029,7 +5098,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
 	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
-	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xf6\x03\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\x9f\x04\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -5049,7 +5118,16 @@ const file_work_proto_rawDesc = "" +
 	"\aversion\x18\f \x01(\rR\aversion\x12\x14\n" +
 	"\x05image\x18( \x01(\tR\x05image\x129\n" +
 	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x1b\n" +
-	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\"\xd0\x01\n" +
+	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\x12'\n" +
+	"\x05peers\x18\x1f \x01(\v2\x11.dc.work.v1.PeersR\x05peers\"\xa7\x01\n" +
+	"\x05Peers\x12\x18\n" +
+	"\aconnect\x18\x01 \x03(\tR\aconnect\x12\x16\n" +
+	"\x06accept\x18\x02 \x03(\tR\x06accept\x122\n" +
+	"\x05hosts\x18\x03 \x03(\v2\x1c.dc.work.v1.Peers.HostsEntryR\x05hosts\x1a8\n" +
+	"\n" +
+	"HostsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd0\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -5194,7 +5272,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -5236,34 +5314,36 @@ var file_work_proto_goTypes = []any{
 	(*Heartbeat)(nil),      // 37: dc.work.v1.Heartbeat
 	(*Orders)(nil),         // 38: dc.work.v1.Orders
 	(*Assignment)(nil),     // 39: dc.work.v1.Assignment
-	(*Allocation)(nil),     // 40: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 41: dc.work.v1.Endpoint
-	(*Load)(nil),           // 42: dc.work.v1.Load
-	(*Attempt)(nil),        // 43: dc.work.v1.Attempt
-	(*Look)(nil),           // 44: dc.work.v1.Look
-	(*Sight)(nil),          // 45: dc.work.v1.Sight
-	(*Usage)(nil),          // 46: dc.work.v1.Usage
-	(*Exec)(nil),           // 47: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 48: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 49: dc.work.v1.Delegation
-	(*Placed)(nil),         // 50: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 51: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 52: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 53: dc.work.v1.LocalVolume
-	nil,                    // 54: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 55: dc.work.v1.Version.Near
-	nil,                    // 56: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),     // 57: dc.work.v1.Sight.File
-	nil,                    // 58: dc.work.v1.Placed.MountsEntry
+	(*Peers)(nil),          // 40: dc.work.v1.Peers
+	(*Allocation)(nil),     // 41: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 42: dc.work.v1.Endpoint
+	(*Load)(nil),           // 43: dc.work.v1.Load
+	(*Attempt)(nil),        // 44: dc.work.v1.Attempt
+	(*Look)(nil),           // 45: dc.work.v1.Look
+	(*Sight)(nil),          // 46: dc.work.v1.Sight
+	(*Usage)(nil),          // 47: dc.work.v1.Usage
+	(*Exec)(nil),           // 48: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 49: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 50: dc.work.v1.Delegation
+	(*Placed)(nil),         // 51: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 52: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 53: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 54: dc.work.v1.LocalVolume
+	nil,                    // 55: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 56: dc.work.v1.Version.Near
+	nil,                    // 57: dc.work.v1.Node.LabelsEntry
+	nil,                    // 58: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 59: dc.work.v1.Sight.File
+	nil,                    // 60: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	54, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	55, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	51, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	52, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
 	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
 	20, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
@@ -5274,8 +5354,8 @@ var file_work_proto_depIdxs = []int32{
 	20, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
 	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
 	18, // 16: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	55, // 17: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	49, // 18: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	56, // 17: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	50, // 18: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
 	19, // 19: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
 	5,  // 20: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
 	6,  // 21: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
@@ -5283,12 +5363,12 @@ var file_work_proto_depIdxs = []int32{
 	24, // 23: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
 	24, // 24: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
 	22, // 25: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	56, // 26: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	57, // 26: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
 	27, // 27: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
 	29, // 28: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
 	7,  // 29: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
 	14, // 30: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	51, // 31: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	52, // 31: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
 	33, // 32: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
 	34, // 33: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
 	35, // 34: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
@@ -5296,31 +5376,33 @@ var file_work_proto_depIdxs = []int32{
 	8,  // 36: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
 	9,  // 37: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
 	23, // 38: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	55, // 39: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	56, // 39: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
 	39, // 40: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	53, // 41: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	54, // 41: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
 	15, // 42: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
 	16, // 43: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	40, // 44: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	49, // 45: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	51, // 46: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	26, // 47: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	43, // 48: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 49: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	24, // 50: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	57, // 51: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	46, // 52: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	43, // 53: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 54: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	49, // 55: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	58, // 56: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	52, // 57: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 58: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	59, // [59:59] is the sub-list for method output_type
-	59, // [59:59] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	41, // 44: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	50, // 45: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	52, // 46: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	40, // 47: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	58, // 48: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	26, // 49: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	44, // 50: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 51: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	24, // 52: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	59, // 53: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	47, // 54: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	44, // 55: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 56: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	50, // 57: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	60, // 58: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	53, // 59: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 60: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5330,14 +5412,14 @@ func file_work_proto_init() {
 	}
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
 	file_work_proto_msgTypes[19].OneofWrappers = []any{}
-	file_work_proto_msgTypes[36].OneofWrappers = []any{}
+	file_work_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   47,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
