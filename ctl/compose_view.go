@@ -88,18 +88,22 @@ func composePs(ctx context.Context, c composeCall) error {
 // publishedPorts lists them by ready task, as ADDRESS:PORT->PORT, followed by /udp if that applies.
 func (p *composeProject) publishedPorts(j *composeJob) map[string][]string {
 	byTask := map[string][]string{}
-	spec, err := jobspec.Parse(j.spec)
-	if err != nil || len(spec.Publish) == 0 {
+	latest, err := jobspec.Parse(j.spec)
+	if err != nil || len(latest.Publish) == 0 {
 		return nil
 	}
-	text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", spec.Name)) // an ended job has none
+	text, _ := os.ReadFile(filepath.Join(p.jobs, "../svc", latest.Name)) // an ended job has none
 	for line := range strings.Lines(string(text)) {
 		words := strings.Fields(line)
 		if len(words) < 2 {
 			continue
 		}
 		node, _, _ := net.SplitHostPort(words[0])
-		for _, port := range spec.Published(taskPorts(filepath.Join(j.dir, "tasks", words[1]))) {
+		spec, ports := j.taskPorts(words[1])
+		if spec == nil {
+			continue
+		}
+		for _, port := range spec.Published(ports) {
 			host, protocol := node, ""
 			if port.Loopback {
 				host = jobspec.Loopback
@@ -114,18 +118,23 @@ func (p *composeProject) publishedPorts(j *composeJob) map[string][]string {
 	return byTask
 }
 
-// taskPorts reads which ports of its node a task has. One that has just gone has none.
-func taskPorts(dir string) (ports []uint32) {
-	status, _ := os.ReadFile(filepath.Join(dir, "status"))
+// taskPorts reads which ports of its node a task has, and the spec of its version. One that has just gone has no spec.
+func (j *composeJob) taskPorts(task string) (spec *jobspec.Spec, ports []uint32) {
+	status, _ := os.ReadFile(filepath.Join(j.dir, "tasks", task, "status"))
 	for line := range strings.Lines(string(status)) {
-		if numbers, found := strings.CutPrefix(line, "ports "); found {
-			for word := range strings.FieldsSeq(numbers) {
+		switch key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+		case "version":
+			if text, err := os.ReadFile(filepath.Join(j.dir, "versions", value)); err == nil {
+				spec, _ = jobspec.Parse(text)
+			}
+		case "ports":
+			for word := range strings.FieldsSeq(value) {
 				port, _ := strconv.ParseUint(word, 10, 16)
 				ports = append(ports, uint32(port))
 			}
 		}
 	}
-	return ports
+	return spec, ports
 }
 
 func composeLogs(ctx context.Context, c composeCall) error {

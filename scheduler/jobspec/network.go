@@ -8,9 +8,15 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
+
+// MaxPeersBytes limits the lists of a spec with live peers. They are in all orders of its nodes, which must fit into
+// one message with dc.MaxNodeTasks such jobs.
+const MaxPeersBytes = 32 * dc.KiB
 
 var checkOwner = matching(`^[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}$`, "the name of a user, or a uid")
 
@@ -103,6 +109,9 @@ func (p *parser) checkNetwork() error {
 		return refuse(p.seen["egress"], "egress needs network: private; other tasks can connect to any address")
 	case s.ExposeAll && !s.Kind.Endless():
 		return refuse(p.seen["expose"], "expose needs a service: add type: service")
+	case s.HasLivePeers() && proto.Size(s.Peers()) > MaxPeersBytes:
+		return refuse(p.seen["hosts"], "with expose: all, connect, accept and hosts may have %d bytes (MaxPeersBytes)",
+			MaxPeersBytes)
 	case len(s.Accept) > 0 && (!s.Kind.Endless() || len(s.Ports) == 0 && !s.ExposeAll):
 		return refuse(p.seen["accept"], "accept needs a service with a port: add type: service and ports: {http: 8000}")
 	case s.Private && s.Kind.Endless() && len(s.Ports) > 0 && len(s.Accept)+len(s.Publish)+len(s.Ingress) == 0 &&

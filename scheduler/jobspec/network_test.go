@@ -18,6 +18,10 @@ func TestPrivateNetworks(t *testing.T) {
 	for i := range dc.MaxConnect {
 		many += fmt.Sprint(",a", i)
 	}
+	long := "name: w\nexpose: all\nhosts:\n"
+	for i := range 200 {
+		long += fmt.Sprintf("  %s%d: w\n", strings.Repeat("abc.", 50), i)
+	}
 	for _, tc := range []struct {
 		text string
 		gate dc.Gate
@@ -45,6 +49,7 @@ func TestPrivateNetworks(t *testing.T) {
 		{text: private + "name: w\nhosts: {'a b': w}", want: dc.Invalid, says: "not a host name"},
 		{text: private + "name: w\nhosts: {a: w, A: w}", want: dc.Invalid, says: "given twice"},
 		{text: private + "type: service\nexpose: all\naccept: [a]\negress: true", says: "expose: all\negress: true\n"},
+		{text: server + long, want: dc.Invalid, says: "MaxPeersBytes"},
 		{text: private + "expose: all", want: dc.Invalid, says: "expose needs a service"},
 		{text: "command: [a]\negress: true", want: dc.Invalid, says: "egress needs network: private"},
 		{text: server + "publish: {http: 8080}", says: "publish: {http: 8080}\n"},
