@@ -102,11 +102,10 @@ func (s *seeder) seed() error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.volume.Lstat(completeCopy); err == nil {
-		return s.finish()
-	}
-	if empty, err := s.isEmpty(); !empty {
+	if empty, err := s.isEmpty(); err != nil {
 		return err
+	} else if !empty {
+		return s.finishIfCommitted()
 	}
 	if len(content) == 0 {
 		return errors.Join(s.removePartial(), s.setOwner())
@@ -115,15 +114,30 @@ func (s *seeder) seed() error {
 	if err := s.volume.Mkdir(partial, 0o700); err != nil {
 		return err
 	}
-	// Whoever finishes from now on removes this copy first. One who has finished before has left files.
-	empty, err := s.isEmpty()
+	// Whoever commits from now on removes this copy. One who did before has left completeCopy, or else its entries,
+	// which a listing can miss only while they are being moved.
+	empty := false
+	if _, err = s.volume.Lstat(completeCopy); errors.Is(err, fs.ErrNotExist) {
+		empty, err = s.isEmpty()
+	}
 	if empty {
 		err = s.commit(partial)
 	}
 	if !empty || err != nil {
 		_ = s.volume.RemoveAll(partial) // or the next task does
 	}
-	if _, absent := s.volume.Lstat(completeCopy); err != nil || absent != nil {
+	if err != nil {
+		return err
+	}
+	return s.finishIfCommitted()
+}
+
+// finishIfCommitted is for a volume that has been seen not to be empty. Only then does the absence of completeCopy mean
+// that the volume is whole.
+func (s *seeder) finishIfCommitted() error {
+	if _, err := s.volume.Lstat(completeCopy); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	return s.finish()
