@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	endpointStartTimeout = time.Minute // for each further task to become ready
+	endpointStartTimeout = time.Minute      // for each further task to become ready
+	portReleaseTimeout   = 10 * time.Second // for a daemon to close the listeners of a job that has ended
 
 	// findProgram is a line for the script of an endpoint. The parent of a task is dc-shim, so each node finds the
 	// program that is installed beside its daemon.
@@ -66,13 +67,18 @@ func (e endpoint) checkPort(flag string, port int) error {
 	if _, err := os.Stat(e.path("svc/" + e.job)); err == nil {
 		return nil
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
-	if err == nil {
-		return l.Close()
-	} else if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("port %d is in use on this machine; choose another with --%s", port, flag)
+	_, err := os.Stat(e.path("jobs/" + e.job))
+	hasRun := err == nil
+	for since := time.Now(); ; time.Sleep(lookEvery) {
+		switch l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port)); {
+		case err == nil:
+			return l.Close()
+		case !errors.Is(err, syscall.EADDRINUSE):
+			return nil
+		case !hasRun || time.Since(since) > portReleaseTimeout:
+			return fmt.Errorf("port %d is in use on this machine; choose another with --%s", port, flag)
+		}
 	}
-	return nil
 }
 
 // awaitReady waits until all tasks run the new spec. Unlike `job run --wait`, it gives up on tasks that keep failing.
