@@ -30,7 +30,7 @@ func (a *Agent) launch(ctx context.Context, as *work.Assignment, t *driver.Task)
 		return nil, err
 	}
 	if as.Delegation.GetNarrowed() { // the image may be a symbolic link to what its submitter could not read
-		job.Mounts = t.Spec.Reach()
+		job.Mounts = t.Spec.ReachFor(as.Owner.GetUid())
 	}
 	return a.cfg.Runner.Start(dc.WithPrincipal(ctx, job.Principal()), t)
 }

@@ -26,13 +26,10 @@ func SplitImage(name string, exists func(string) bool) (file, reference string) 
 }
 
 // ImagePaths lists the paths below /dc that the image's file may have: the whole name first, then what [SplitImage]
-// would try. It is nil without an image. For a reference it is the directory of all users' stores.
+// would try. It is nil unless the image is a path.
 func (s *Spec) ImagePaths() (paths []string) {
-	if s.Image == "" {
-		return nil
-	}
 	if !path.IsAbs(s.Image) {
-		return []string{"data/" + imagestore.Root}
+		return nil
 	}
 	name := strings.TrimPrefix(path.Clean(s.Image), "/dc/")
 	paths = append(paths, name)
@@ -45,14 +42,27 @@ func (s *Spec) ImagePaths() (paths []string) {
 	return paths
 }
 
-// Reach is what a node needs of /dc to run a task: the mounts, and the image for reading. It is empty for a spec
-// without mounts, which may reach everything.
-func (s *Spec) Reach() map[string]bool {
+// ImagePathsFor is [Spec.ImagePaths] for a job of that owner. For a reference it gives the owner's store.
+func (s *Spec) ImagePathsFor(uid uint32) []string {
+	if _, pulled := s.ImageRef(); pulled {
+		return []string{"data/" + imagestore.Dir(uid)}
+	}
+	return s.ImagePaths()
+}
+
+// ReachFor is what a node needs of /dc to run a task of that owner: the mounts, and the image for reading. It is empty
+// for a spec without mounts, which may reach everything.
+func (s *Spec) ReachFor(uid uint32) map[string]bool { return s.reach(s.ImagePathsFor(uid)) }
+
+// Reach is [Spec.ReachFor] without any store of images.
+func (s *Spec) Reach() map[string]bool { return s.reach(s.ImagePaths()) }
+
+func (s *Spec) reach(imagePaths []string) map[string]bool {
 	if len(s.Mounts) == 0 || s.Image == "" {
 		return s.Mounts
 	}
 	reach := map[string]bool{}
-	for _, path := range s.ImagePaths() {
+	for _, path := range imagePaths {
 		reach[path] = false
 	}
 	maps.Copy(reach, s.Mounts)

@@ -60,7 +60,7 @@ func (s *Spec) Puller(uid uint32, architectures []string, mirror string) *Spec {
 	if len(s.Mounts) > 0 || s.User != "" || slices.ContainsFunc(s.Constraints, avoidsWorkers) {
 		p.Constraints = member
 	} else {
-		p.Prefer = member
+		p.Constraints, p.Prefer = slices.Clone(s.Constraints), member
 	}
 	return p
 }

@@ -38,17 +38,30 @@ func TestReferencesAndSurgeWaitForTheGate(t *testing.T) {
 }
 
 func TestAWorkerPullsOnlyForAJobThatCouldChangeTheStoreThere(t *testing.T) {
-	for keys, onWorkers := range map[string]bool{
-		"count: 2": true, "constraints: [role == worker]": true,
-		"constraints: [role != worker]": false, "mounts: {/dc/kv: ro}": false, "user: app": false,
+	const members = "[role != worker]"
+	for keys, want := range map[string]string{
+		"count: 2": "[]", "constraints: [role == worker]": "[role == worker]",
+		"constraints: [node == n1, zone != dmz]": "[node == n1 zone != dmz]",
+
+		"constraints: [role != worker]": members, "mounts: {/dc/kv: ro}": members, "user: app": members,
 	} {
 		s, err := Parse([]byte("{image: redis, pull-secret: login, " + keys + "}"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		p, err := ParseKept(s.Puller(7, []string{"amd64"}, "").YAML(), false)
-		if err != nil || (len(p.Constraints) == 0) != onWorkers || fmt.Sprint(p.Mounts) != "map[data/.images/7:true]" {
+		if err != nil || fmt.Sprint(p.Constraints) != want || fmt.Sprint(p.Mounts) != "map[data/.images/7:true]" {
 			t.Errorf("%s: got %+v, %v", keys, p, err)
 		}
+	}
+}
+
+func TestAJobWithMountsReachesOnlyItsOwnersStore(t *testing.T) {
+	s, err := Parse([]byte("{image: redis, mounts: {/dc/kv: rw}}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprint(s.ReachFor(7), s.Reach()); got != "map[data/.images/7:false kv:true] map[kv:true]" {
+		t.Errorf("got %s", got)
 	}
 }

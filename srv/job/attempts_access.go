@@ -98,7 +98,7 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 		return dc.Errorf(dc.Denied, "", "", "the task has more than its caller: %w", err)
 	}
 	if v.Narrowed && t.Spec.Image != "" {
-		paths := t.Spec.ImagePaths()
+		paths := t.Spec.ImagePathsFor(t.Owner.GetUid())
 		if err := s.Auth.Authorize(p, dc.VerbRead, paths[min(1, len(paths)-1)]); err != nil {
 			return err
 		}

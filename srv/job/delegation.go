@@ -8,7 +8,6 @@ import (
 
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
-	"missingos/srv/dc/imagestore"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/storage"
@@ -43,7 +42,7 @@ func (t *term) submitter(p dc.Principal) (submitter, error) {
 	if err != nil {
 		return submitter{}, err
 	}
-	v.Narrowed, v.Only, p.Via = len(spec.Mounts) > 0, work.Grants(spec.Reach()), &v
+	v.Narrowed, v.Only, p.Via = len(spec.Mounts) > 0, work.Grants(spec.ReachFor(p.UID)), &v
 	return submitter{Principal: p, secrets: spec.Secrets, withdrawal: kept.Delegation.GetWithdrawal()}, nil
 }
 
@@ -133,10 +132,7 @@ func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec 
 		return err
 	}
 	// A name with a tag is judged by the files that it may stand for.
-	images := spec.ImagePaths()
-	if _, pulled := spec.ImageRef(); pulled {
-		images = []string{"data/" + imagestore.Dir(by.UID)}
-	}
+	images := spec.ImagePathsFor(by.UID)
 	for _, image := range images[min(1, max(0, len(images)-1)):] {
 		if err := c.Auth.AuthorizeBelow(by.Principal, dc.VerbRead, image); err != nil {
 			return dc.Errorf(dc.KindOf(err), "", "", "image: %w", err)

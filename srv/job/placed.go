@@ -59,6 +59,7 @@ func placed(v *scheduler.Version) *work.Placed {
 	j := v.Job
 	return &work.Placed{
 		Job: j.Id, Name: j.Name, Version: v.Record.Number, Owner: j.Owner,
-		Delegation: v.Record.Delegation.OrOwner(j.Owner), Mounts: v.Reach(), Narrowed: len(v.Mounts) > 0, Host: v.Host,
+		Delegation: v.Record.Delegation.OrOwner(j.Owner), Host: v.Host,
+		Mounts: v.ReachFor(j.Owner.GetUid()), Narrowed: len(v.Mounts) > 0,
 	}
 }
