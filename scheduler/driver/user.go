@@ -70,7 +70,7 @@ func (p *Process) becomeUser(img *image.Image) error {
 	case !p.HasRange() && (named == "" || !t.ByRoot):
 		if named != "" && (err != nil || u.UID != p.UID || u.GID != p.GID) {
 			p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: "+
-				"only a job that root submits may", named))
+				"the image has a single user here", named))
 		}
 		return nil
 	case err != nil:

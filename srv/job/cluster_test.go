@@ -70,6 +70,7 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	}
 	cfg.Agents = client.NewJobs(client.New(client.Config{Node: 1, Nodes: c}))
 	c.auth.configure(&cfg)
+	withEmptyStores(&cfg)
 	svc := job.New(cfg)
 	kind := svc.Kind()
 	lead := kind.Lead

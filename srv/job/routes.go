@@ -8,6 +8,8 @@ import (
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/machine/job"
 )
 
 // addRoutes adds the routes of a version to a service. With first >= 0 they lead to the task whose endpoints begin
@@ -46,12 +48,21 @@ func (t *term) claimRoutes(ctx context.Context, name string, uid uint32, spec *j
 	return func() { <-t.claiming }, nil
 }
 
+// A claim is the routes of one spec of a live service.
+type claim struct {
+	job    string
+	owner  uint32
+	spec   *jobspec.Spec
+	latest bool // or about to be
+}
+
 func (t *term) checkRoutes(name string, uid uint32, spec *jobspec.Spec) error {
 	if len(spec.Ingress) == 0 {
 		return nil
 	}
+	var claims []claim
+	pulling := map[uint64]claim{}
 	t.lock()
-	defer t.mu.Unlock()
 	if own := t.broker.Cell.Job(t.catalog.live[name]); own != nil && uid == 0 { // root updates it for its owner
 		uid = own.Owner.GetUid()
 	}
@@ -61,25 +72,46 @@ func (t *term) checkRoutes(name string, uid uint32, spec *jobspec.Spec) error {
 			continue
 		}
 		for number, v := range j.Versions { // tasks may still have an earlier one, and a rollback may return to it
-			if err := routeConflict(spec, uid, v, number == j.Version); err != nil {
-				return dc.Wrap(err, "job.submit", name)
+			claims = append(claims, claim{other, j.Owner.GetUid(), v.Spec, number == j.Version})
+		}
+		if j.Pull != 0 {
+			pulling[id] = claim{job: other, owner: j.Owner.GetUid(), latest: true}
+		}
+	}
+	t.mu.Unlock()
+	// An update that waits for its image is applied without another check, and may have been by now.
+	err := t.replica.Local(func(rd storage.Reader) (err error) {
+		for id, c := range pulling {
+			if v := job.Newest(rd, id); v != nil {
+				if c.spec, err = jobspec.ParseKept(v.Spec, v.Sbatch); err == nil { // or else it never runs
+					claims = append(claims, c)
+				}
 			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, c := range claims {
+		if err := c.conflict(spec, uid); err != nil {
+			return dc.Wrap(err, "job.submit", name)
 		}
 	}
 	return nil
 }
 
-func routeConflict(spec *jobspec.Spec, uid uint32, other *scheduler.Version, latest bool) error {
-	for _, theirs := range other.Ingress {
+func (c claim) conflict(spec *jobspec.Spec, uid uint32) error {
+	for _, theirs := range c.spec.Ingress {
 		for _, ours := range spec.Ingress {
-			switch owner := other.Job.Owner.GetUid(); {
+			switch {
 			case ours.Host != theirs.Host:
-			case owner != uid:
+			case c.owner != uid:
 				return dc.Errorf(dc.Denied, "", "", "ingress: the host %s belongs to user %d, whose service has "+
-					"a route for it; choose another", ours.Host, owner)
-			case latest && ours.Path == theirs.Path:
+					"a route for it; choose another", ours.Host, c.owner)
+			case c.latest && ours.Path == theirs.Path:
 				return dc.Errorf(dc.Exists, "", "", "ingress: job %s has the route %s%s; remove it there first",
-					other.Job.Name, ours.Host, ours.Path)
+					c.job, ours.Host, ours.Path)
 			}
 		}
 	}

@@ -19,6 +19,11 @@ func (c *Config) mayBeAnybody(p dc.Principal) bool {
 
 // byRoot tells whether the node is to look up the user of a spec or of its image, and the tasks act as that in /dc.
 func (c *Config) byRoot(p dc.Principal, spec *jobspec.Spec) bool {
+	// An image's user is one of /dc only for the specs of release 0.12, which had no references. Nor had it the key
+	// expand, which all services of Compose have.
+	if _, pulled := spec.ImageRef(); pulled || spec.Image != "" && spec.Verbatim {
+		return false
+	}
 	// The volumes of an image must have one owner for all images of a user, also on workers, where a task acts only as
 	// its job's owner.
 	if spec.Image != "" && slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool { return v.Source != "" }) {

@@ -48,6 +48,14 @@ func (j *openJob) deferUpdate(c *command.JobsSubmit) {
 	j.beginPull(c.Version)
 }
 
+// Newest returns the update of a job that waits for its image, or else its latest version. It is nil without the job.
+func Newest(r storage.Reader, id uint64) *work.Version {
+	if update := load[command.JobsSubmit](r, key(rowDeferred, id)); update != nil {
+		return update.Version
+	}
+	return Spec(r, id, load[work.Job](r, key(rowJob, id)).GetVersion())
+}
+
 // dropPull forgets the pull and the update that waits for it.
 func (j *openJob) dropPull() {
 	if j.Pull == 0 {
