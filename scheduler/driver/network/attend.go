@@ -101,8 +101,8 @@ func (s *session) run(child **os.Process) error {
 			if *child == nil {
 				*child, _ = os.FindProcess(r.PID)
 			}
-			if live { // only the proxy knows what an earlier daemon has told it
-				senders.Go(func() { s.followPeers(ctx, r.Connect) })
+			if live && r.Peers != nil { // only the proxy knows what an earlier daemon has told it
+				senders.Go(func() { s.followPeers(ctx, r.Peers.Connect) })
 			}
 		case r.Settled:
 			s.settle()

@@ -164,7 +164,7 @@ type Verdict struct {
 // A Report goes from the proxy to the daemon, as a line of JSON.
 type Report struct {
 	PID     int        `json:",omitempty"` // in the first of a connection
-	Connect []string   `json:",omitempty"` // likewise: the list that holds now
+	Peers   *Peers     `json:",omitempty"` // likewise: the lists that hold now
 	Ask     *Placement `json:",omitempty"`
 	Note    string     `json:",omitempty"` // for the job's log
 	Refused *pki.Job   `json:",omitempty"` // with Note: whose connection was refused

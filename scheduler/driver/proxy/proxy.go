@@ -213,7 +213,7 @@ func (p *proxy) serveDaemons() {
 
 func (p *proxy) talk(c net.Conn) {
 	p.mu.Lock()
-	first := Report{PID: os.Getpid(), Connect: p.peers.Connect}
+	first := Report{PID: os.Getpid(), Peers: new(p.peers)}
 	p.mu.Unlock()
 	gone := make(chan struct{})
 	go func() {
