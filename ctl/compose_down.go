@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"missingos/ctl/internal/compose"
 	"missingos/scheduler/jobspec"
@@ -113,7 +112,7 @@ func (p *composeProject) removeVolume(source string) error {
 		text, _ := os.ReadFile(filepath.Join(p.jobs, name, "spec.yaml")) // others' jobs cannot reach the volume
 		spec, err := jobspec.Parse(text)
 		if err == nil && slices.ContainsFunc(spec.Volumes, func(v jobspec.Volume) bool {
-			return strings.HasPrefix(v.Source+"/", source+"/")
+			return jobspec.Within(v.Source, source)
 		}) {
 			return fmt.Errorf("%s was not deleted, because the job %s mounts it", source, name)
 		}

@@ -37,7 +37,8 @@ func anyCommand(t *rapid.T) string {
 	case "tell":
 		return of("ready|ready|unready|succeed|fail|why|pulled|unpulled") + " " + job + of("| 0| 1")
 	case "node":
-		return strings.ReplaceAll(of("lose N|drain N|node N rack=a images=true|node N rack=b images=true|slack N cpu=2 memory=2G|slack N"), "N", node)
+		return strings.ReplaceAll(of("lose N|drain N|node N rack=a images=true|node N rack=b images=true|"+
+			"slack N cpu=2 memory=2G|slack N"), "N", node)
 	case "other":
 		return of("after 2s|after 11s|after 1h|failover|user 1|user 0|quota cpu=5|quota")
 	}

@@ -136,7 +136,8 @@ func (s *stage) do(command string) {
 		err = s.control(w[1], w[2], append(w, "0")[3])
 	case "ready", "unready", "succeed", "fail":
 		s.Report(map[string]work.Outcome_What{"succeed": work.Outcome_SUCCEEDED, "fail": work.Outcome_FAILED}[w[0]], w[0] == "ready", func(a scheduler.Allocation) bool {
-			return a.Version.Job.Name == w[1] && a.Version.Job.PullFor == 0 && (len(w) == 2 || slices.Contains(w[2:], fmt.Sprint(a.Index)))
+			return a.Version.Job.Name == w[1] && a.Version.Job.PullFor == 0 &&
+				(len(w) == 2 || slices.Contains(w[2:], fmt.Sprint(a.Index)))
 		})
 	case "pin", "unpin":
 		err = s.local(w[1], w[0] == "pin")

@@ -42,10 +42,8 @@ var keys013 = []string{
 	"expand", "cpu-limit", "memory-limit", "restart.on",
 	"tmpfs", "shm", "health.grace", "health.disable",
 	"update.surge", "pull-secret",
+	"hosts", "expose", "publish", "egress", "ingress",
 }
-
-// networkKeys013 are further ones.
-var networkKeys013 = []string{"hosts", "expose", "publish", "egress", "ingress"}
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
@@ -77,7 +75,7 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if shut != nil && kept.newer != "" {
 		return nil, dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", cmp.Or(p.newer, kept.newer), shut)
 	}
-	for _, name := range slices.Concat(keys013, networkKeys013) {
+	for _, name := range keys013 {
 		if _, said := kept.seen[name]; said {
 			sub.Key013, sub.Key013Line = name, p.seen[name].line
 		}

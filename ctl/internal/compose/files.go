@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"missingos/scheduler/jobspec"
 )
 
 // maxConflicts is how many conflicts an error names.
@@ -103,14 +105,12 @@ func (s *fileScan) add(u upload, inputs io.Writer) error {
 	})
 }
 
-func within(name, dir string) bool { return strings.HasPrefix(name+"/", dir+"/") }
-
 // changes compares three versions of each file: this machine's, the one that was last copied, and the store's. What
 // has changed only in the store stays, and what has changed in both places is a conflict.
 func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 	for _, u := range s.roots { // a copy that was removed as a whole is made again
 		if _, err := os.Lstat(filepath.Join(s.store.dir, u.path)); errors.Is(err, fs.ErrNotExist) {
-			maps.DeleteFunc(s.store.Files, func(name string, _ file) bool { return within(name, u.path) })
+			maps.DeleteFunc(s.store.Files, func(name string, _ file) bool { return jobspec.Within(name, u.path) })
 		}
 	}
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(s.store.Files))) {
@@ -145,8 +145,8 @@ func (s *fileScan) changes() (changes []fileChange, conflicts []string) {
 // writes, the file may have become its data.
 func (s *fileScan) isObsolete(name string) bool {
 	_, kept := s.local[name]
-	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return within(name, u.path) }) &&
-		!slices.ContainsFunc(s.store.Written, func(dir string) bool { return within(name, dir) })
+	return !kept && slices.ContainsFunc(s.roots, func(u upload) bool { return jobspec.Within(name, u.path) }) &&
+		!slices.ContainsFunc(s.store.Written, func(dir string) bool { return jobspec.Within(name, dir) })
 }
 
 func (s *Store) describe(name string) (file, error) {

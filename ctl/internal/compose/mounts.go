@@ -120,8 +120,9 @@ func (s *Service) UseImage(reference string, volumes map[string]struct{}) (warni
 		target, why := path.Clean("/"+declared), "the service has start-first"
 		// What is in /run and /tmp is not meant to last.
 		taken := slices.AppendSeq(slices.Concat(s.spec.Tmpfs, []string{"/run", "/tmp"}), maps.Keys(s.spec.Volumes))
-		switch inside := slices.IndexFunc(taken, func(other string) bool { return within(other, target) }); {
-		case slices.ContainsFunc(taken, func(other string) bool { return within(target, other) }):
+		inside := slices.IndexFunc(taken, func(other string) bool { return jobspec.Within(other, target) })
+		switch {
+		case slices.ContainsFunc(taken, func(other string) bool { return jobspec.Within(target, other) }):
 			continue
 		case inside >= 0:
 			why = taken[inside] + " is mounted in it"

@@ -2,12 +2,11 @@ package host
 
 import (
 	"os"
+	"slices"
 	"strconv"
 
 	"missingos/srv/dc"
 )
-
-import "slices"
 
 // A Task is a task that this node runs. Its processes are the descendants of its shim. The shim adopts orphans, so none
 // can leave that tree.
