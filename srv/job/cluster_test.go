@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"missingos/scheduler/agent"
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -189,6 +192,9 @@ func (n *node) Start(_ context.Context, t *driver.Task) (agent.Process, error) {
 		n.c.t.Errorf("%v is started twice", t.Attempt)
 	}
 	p := &process{c: n.c, task: t, name: fmt.Sprint(t.Job, "/", t.Attempt.Task), started: make(chan struct{}), done: make(chan struct{})}
+	if slices.Contains(t.Spec.Command, jobspec.PullProgram) { // it has the name of the job, and runs beside its tasks
+		p.name = fmt.Sprint("pull ", t.Attempt.Job)
+	}
 	n.kept[t.Attempt.Name()] = p
 	return p, nil
 }
@@ -201,6 +207,9 @@ func (c *cluster) Log(_ context.Context, _ uint64, lines []byte) error {
 	c.log = append(c.log, lines...)
 	return nil
 }
+
+// longOutput is too long for the report of a task's end, so the agent calls Seal for it.
+var longOutput = strings.Repeat("x", dc.MaxReportedOutput+1)
 
 // Seal takes a second, in which the task has ended and nobody has been told.
 func (c *cluster) Seal(ctx context.Context, _ *work.Attempt, _ work.Look_At, _ int64, _ []byte) error {

@@ -325,7 +325,8 @@ func TestPlacedFollowsTheTasksOfANode(t *testing.T) {
 			}
 			return all
 		}
-		c.run(admin, "a count=2 constraints=node==n2 secrets=db mounts=/dc/kv/t=rw image=/dc/data/img env=SAYS=hi")
+		c.run(admin, "a count=2 constraints=node==n2 secrets=db mounts=/dc/kv/t=rw image=/dc/data/img env=SAYS="+
+			longOutput)
 		c.auth.set(func() { c.auth.members = map[dc.NodeID]job.Member{3: {Worker: true}} })
 		got := placed(1)
 		if len(got) != 1 || len(got[0].Tasks) != 2 || !slices.Equal(got[0].Secrets, []string{"db"}) {

@@ -139,11 +139,11 @@ func TestAServiceStaysListedWhileItsNodeRestarts(t *testing.T) {
 func TestWhatHasSucceededUntoldDoesNotRunAgain(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		simulate(t, 1, func(c *cluster) {
-			c.submit("a env=LIVES=100ms env=SAYS=once")
+			c.submit("a env=LIVES=100ms env=SAYS=" + longOutput)
 			c.nodes[0].agent.Close(c.t.Context(), keep)
 			c.nodes[0].boot()
 			c.within(time.Minute, "it ends", func() bool { return c.job("a").Ended() })
-			if started, _, log := c.counts(); started != 1 || log != "0| once\n" {
+			if started, _, log := c.counts(); started != 1 || log != "0| "+longOutput+"\n" {
 				c.t.Errorf("keep %t: %d starts, log %q", keep, started, log)
 			}
 		})
@@ -257,7 +257,7 @@ func TestNeverTwiceNeverLost(t *testing.T) {
 		simulate(t, 4, func(c *cluster) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			c.submit("s type=service count=5 cpu=0.3 priority=60")
-			c.submit("a count=200 cpu=0.2 env=LIVES=7s env=SAYS=x")
+			c.submit("a count=200 cpu=0.2 env=LIVES=7s env=SAYS=" + longOutput)
 			for range 60 {
 				n, d := c.nodes[r.IntN(len(c.nodes))], time.Duration(r.IntN(1<<r.IntN(15)))*time.Millisecond
 				switch r.IntN(6) {
