@@ -17,22 +17,34 @@ var errorLine = regexp.MustCompile(`^(\S+) .*?\[(\d+)\] `)
 
 // explain adds, to an errno that came from the tree, the full text that the tree keeps for it.
 func explain(env *Env, err error) string {
+	if line := errorLineOf(env, err); line != "" {
+		return err.Error() + "\n  " + line
+	}
+	return err.Error()
+}
+
+// causeOf returns that text alone, or "".
+func causeOf(env *Env, err error) string {
+	return errorLine.ReplaceAllString(errorLineOf(env, err), "")
+}
+
+func errorLineOf(env *Env, err error) string {
 	pe, ok := errors.AsType[*os.PathError](err)
 	if !ok {
-		return err.Error()
+		return ""
 	}
 	mount, mountErr := env.mount()
 	if mountErr != nil || !strings.HasPrefix(pe.Path, mount+"/") {
-		return err.Error()
+		return ""
 	}
 	recent, _ := os.ReadFile(filepath.Join(mount, ".dc/errors"))
 	byThread := showsOwnThreads(mount)
 	for line := range strings.Lines(string(recent)) { // the newest first
 		if isOwnError(line, byThread) {
-			return err.Error() + "\n  " + strings.TrimSuffix(line, "\n")
+			return strings.TrimSuffix(line, "\n")
 		}
 	}
-	return err.Error()
+	return ""
 }
 
 // isOwnError tells whether this process has caused the error of a line. The newest line may be another program's,

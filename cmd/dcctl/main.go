@@ -11,6 +11,9 @@ import (
 )
 
 func main() {
+	if status, is := ctl.SlurmMain(os.Args); is {
+		os.Exit(status)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	env := &ctl.Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv}
 	status := ctl.Main(ctx, env, os.Args[1:])

@@ -43,7 +43,7 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	if slow := t.orders().al.GetBackupOf(); slow != 0 {
 		job.Env["DC_INDEX"] = fmt.Sprint(slow)
 	}
-	job.LowPorts, job.Peers = as.LowPorts, as.Peers
+	job.LowPorts, job.Peers, job.IDs = as.LowPorts, as.Peers, as.Ids
 	if spec.HasOwnAddress() {
 		job.Env["DC_ADDRESS"] = "0.0.0.0"
 	} else if spec.Private {

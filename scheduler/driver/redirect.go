@@ -14,7 +14,7 @@ import (
 func (p *Process) instance() jobspec.Instance {
 	t := p.record.Task
 	user := cmp.Or(p.Account["USER"], fmt.Sprint(t.Owner.Uid))
-	return jobspec.Instance{Attempt: t.Attempt, Job: t.Job, Node: t.Env["DC_NODE"], User: user}
+	return jobspec.Instance{Attempt: t.Attempt, Job: t.Job, Node: t.Env["DC_NODE"], User: user, IDs: t.IDs}
 }
 
 // inTree gives a path of the spec as the task sees it, with the tree at root.

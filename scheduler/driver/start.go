@@ -40,6 +40,8 @@ type Task struct {
 	Sbatch  bool // see work.Version
 	ByRoot  bool
 	Via     *dc.Delegation // of the task's requests to /dc
+	// IDs is that of work.Job.
+	IDs uint32 `json:",omitempty"`
 	// LowPorts lets the task publish privileged ports.
 	LowPorts bool `json:",omitempty"`
 	// Peers, if set, are those with which the task starts in place of its spec's.

@@ -20,7 +20,8 @@ var (
 	nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$`)
 	envForm  = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 	// Shells drop variables with dots and dashes, but images read them, as in discovery.type=single-node.
-	wideEnvForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
+	// Bash exports its functions under names of its own.
+	wideEnvForm = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.-]*|BASH_FUNC_[!-<>-~]+)$`)
 
 	checkLabel    = matching(`^[A-Za-z_][A-Za-z0-9_./-]*$`, "a label")
 	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: lowercase letters, digits and underscores")
@@ -105,7 +106,10 @@ func (p *parser) check() error {
 			s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible",
 			"GPUs and static ports cannot be borrowed from other tasks",
 		},
-		{slices.ContainsFunc(s.After, func(d Dependency) bool { return d.Name == s.Name }), "after", "a cycle: the job would run after itself"},
+		{
+			!s.FromSbatch() && slices.ContainsFunc(s.After, func(d Dependency) bool { return d.Name == s.Name }),
+			"after", "a cycle: the job would run after itself",
+		},
 	} {
 		if rule.broken {
 			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
@@ -117,7 +121,7 @@ func (p *parser) check() error {
 	p.checkOverridden("count", s.Count)
 	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkMounts(), p.checkVolumes(), p.checkNetwork(), p.checkIngress(), p.checkOOM(), p.checkArgs(),
-		p.checkSurge(), p.checkPullSecret(),
+		p.checkSurge(), p.checkPullSecret(), p.checkSbatch(),
 		p.checkDisconnected(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
 }
 

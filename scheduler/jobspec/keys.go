@@ -103,7 +103,7 @@ func (s *Spec) keys() []key {
 		{"restart.attempts", number(&s.Restart.Attempts, 0, MaxRetries), "restarts of a service's task on its node before it tries another"},
 		{"restart.within", duration(&s.Restart.Within, time.Second), "how long failures are remembered"},
 		{"restart.delay", duration(&s.Restart.Delay, 10*time.Millisecond), "the first delay; doubles up to a minute"},
-	}, s.MapReduce.keys())
+	}, s.MapReduce.keys(), s.Sbatch.keys())
 }
 
 func (c *Check) keys(section, then string) []key {

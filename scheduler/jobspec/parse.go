@@ -159,7 +159,10 @@ func (p *parser) setLine(where at, k *key, line string) error {
 }
 
 func (p *parser) set(where at, k *key, item string) error {
-	if p.items[k.name]++; p.items[k.name] > MaxItems && k.form != commandForm {
+	switch p.items[k.name]++; {
+	case k.name == "env" && p.items[k.name] > MaxVariables:
+		return refuse(where, "env: more than %d variables (MaxVariables)", MaxVariables)
+	case k.name != "env" && p.items[k.name] > MaxItems && k.form != commandForm:
 		return refuse(where, "%s: more than %d items (MaxItems)", k.name, MaxItems)
 	}
 	if strings.Contains(item, "\x00") {

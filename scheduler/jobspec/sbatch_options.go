@@ -17,13 +17,18 @@ import (
 
 var notInName = regexp.MustCompile(`[^a-z0-9._-]+`)
 
-// jobName makes a directory's name of one of Slurm's, which may be any text.
-func (p *parser) jobName(o option) error {
-	p.slurmVariable("SLURM_JOB_NAME", o.value)
-	name := notInName.ReplaceAllString(strings.ToLower(o.value), "-")
+// directoryName makes a directory's name of one of Slurm's, which may be any text.
+func directoryName(text string) string {
+	name := notInName.ReplaceAllString(strings.ToLower(text), "-")
 	if name = strings.Trim(name[:min(len(name), MaxNameLength)], "._-"); checkName(name) != nil {
 		name = strings.TrimSuffix("job-"+name, "-")
 	}
+	return name
+}
+
+func (p *parser) jobName(o option) error {
+	p.slurmVariable("SLURM_JOB_NAME", o.value)
+	name := directoryName(o.value)
 	if name != o.value {
 		p.warn(o.at, "the job is called %s: %.70q cannot be the name of its directory", name, o.value)
 	}

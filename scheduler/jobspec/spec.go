@@ -17,7 +17,8 @@ import (
 const (
 	MaxRetries         = 1000
 	MaxNameLength      = 63
-	MaxItems           = 256  // of a list or a mapping, but for the command
+	MaxItems           = 256  // of a list or a mapping, but for the command and env
+	MaxVariables       = 4096 // in env
 	MaxConstraintBytes = 4096 // of constraints, prefer and spread together
 	MaxPorts           = 16
 	MaxTime            = 365 * 24 * time.Hour
@@ -89,6 +90,7 @@ type Spec struct {
 	Distinct, Together, Preemptible bool
 
 	MapReduce MapReduce
+	Sbatch    Sbatch
 
 	PullSecret string // has the credentials for the registry of Image
 
@@ -147,6 +149,7 @@ func defaults() *Spec {
 		Restart: Restart{Attempts: 3, Within: 10 * time.Minute, Delay: time.Second},
 
 		MapReduce: MapReduce{SplitBytes: defaultSplitBytes},
+		Sbatch:    Sbatch{Nodes: 1, Tasks: 1, CPUsPerTask: 1},
 	}
 }
 
@@ -199,6 +202,9 @@ func (s *Spec) Shape() *work.Shape {
 		HealthyMs: s.Update.Healthy.Milliseconds(), Restart: s.Restart.On,
 	}
 	shape.Surge = uint32(s.Update.Surge)
+	if s.FromSbatch() {
+		shape.Sbatch = s.Summary()
+	}
 	if s.MapReduce.Enabled {
 		shape.Stages = &work.Stages{Reducers: uint32(s.MapReduce.Reducers)}
 	}

@@ -42,7 +42,7 @@ var keys013 = []string{
 	"expand", "cpu-limit", "memory-limit", "restart.on",
 	"tmpfs", "shm", "health.grace", "health.disable",
 	"update.surge", "pull-secret",
-	"hosts", "expose", "publish", "egress", "ingress",
+	"hosts", "expose", "publish", "egress", "ingress", "sbatch",
 }
 
 // Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
@@ -83,12 +83,15 @@ func ReadWithTrees(text []byte, format012 dc.Gate, trees []string) (*Submission,
 	if key := kept.spec.value013(); key != "" {
 		sub.Key013, sub.Key013Line = key, p.seen[key].line
 	}
+	if kept.items["env"] > MaxItems { // release 0.12 counts the lines, also those for one variable
+		sub.Key013, sub.Key013Line = "env", p.seen["env"].line
+	}
 	if kept.unitBLine != 0 {
 		sub.UnitBLine = p.unitBLine
 	}
 	_, named := p.options["job-name"]
 	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
-	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
+	sub.SharedName = (named || p.spec.FromSbatch()) && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
 	return sub, nil
 }
 

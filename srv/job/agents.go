@@ -119,7 +119,7 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 		if as == nil {
 			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
 			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
-			as.Breakpoints, as.LowPorts = j.Breakpoints, a.Version.Record.AnyLocal
+			as.Breakpoints, as.LowPorts, as.Ids = j.Breakpoints, a.Version.Record.AnyLocal, j.Ids
 			as.Image, as.Peers = a.Version.Record.Image, latestPeers(a.Version)
 			if withVersions {
 				as.Version, as.Delegation = a.Version.Record.Number, a.Version.Record.Delegation

@@ -75,6 +75,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		c.Version.AnyLocal = (spec.HasLocalVolume() || len(spec.Publish) > 0) && s.cfg.mayBeAnybody(by.Principal)
 		c.Version.Delegation = delegation
 	}
+	if s.cfg.Format013.Check() == nil {
+		c.Shape.Ids = spec.SlurmIDs()
+	}
 	if err := cmp.Or(t.admitName(ctx, p, c), t.admitMemoryLimit(ctx, p.UID, spec)); err != nil {
 		return nil, err
 	}

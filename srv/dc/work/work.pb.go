@@ -342,7 +342,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10, 0}
+	return file_work_proto_rawDescGZIP(), []int{11, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -410,7 +410,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10, 1}
+	return file_work_proto_rawDescGZIP(), []int{11, 1}
 }
 
 type Control_Verb int32
@@ -492,7 +492,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19, 0}
+	return file_work_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type Decision_What int32
@@ -565,7 +565,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23, 0}
+	return file_work_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type Outcome_What int32
@@ -620,7 +620,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24, 0}
+	return file_work_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type Look_At int32
@@ -681,7 +681,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33, 0}
+	return file_work_proto_rawDescGZIP(), []int{34, 0}
 }
 
 type LocalVolume_State int32
@@ -733,7 +733,7 @@ func (x LocalVolume_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LocalVolume_State.Descriptor instead.
 func (LocalVolume_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{42, 0}
+	return file_work_proto_rawDescGZIP(), []int{43, 0}
 }
 
 // A Job is one run of a name.
@@ -778,6 +778,7 @@ type Job struct {
 	Pull          uint64 `protobuf:"varint,50,opt,name=pull,proto3" json:"pull,omitempty"`                      // the job that pulls the image of this one, or of an update that waits for it
 	Pulling       string `protobuf:"bytes,51,opt,name=pulling,proto3" json:"pulling,omitempty"`                 // that image
 	PullFor       uint64 `protobuf:"varint,52,opt,name=pull_for,json=pullFor,proto3" json:"pull_for,omitempty"` // set in such a job
+	Ids           uint32 `protobuf:"varint,53,opt,name=ids,proto3" json:"ids,omitempty"`                        // of a Slurm array: it has this many ids from its own on, one for each task
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1074,6 +1075,13 @@ func (x *Job) GetPulling() string {
 func (x *Job) GetPullFor() uint64 {
 	if x != nil {
 		return x.PullFor
+	}
+	return 0
+}
+
+func (x *Job) GetIds() uint32 {
+	if x != nil {
+		return x.Ids
 	}
 	return 0
 }
@@ -1391,24 +1399,27 @@ func (x *Dependency) GetJob() uint64 {
 
 // A Shape is what the state machine needs of a spec.
 type Shape struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          Job_Kind               `protobuf:"varint,1,opt,name=kind,proto3,enum=dc.work.v1.Job_Kind" json:"kind,omitempty"`
-	Count         uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	Need          []int64                `protobuf:"varint,3,rep,packed,name=need,proto3" json:"need,omitempty"`
-	Ports         []uint32               `protobuf:"varint,4,rep,packed,name=ports,proto3" json:"ports,omitempty"` // the static ones
-	Preemptible   bool                   `protobuf:"varint,5,opt,name=preemptible,proto3" json:"preemptible,omitempty"`
-	Retries       uint32                 `protobuf:"varint,6,opt,name=retries,proto3" json:"retries,omitempty"`
-	WithinMs      int64                  `protobuf:"varint,7,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
-	DelayMs       int64                  `protobuf:"varint,8,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	Canary        bool                   `protobuf:"varint,9,opt,name=canary,proto3" json:"canary,omitempty"`
-	Together      bool                   `protobuf:"varint,10,opt,name=together,proto3" json:"together,omitempty"`
-	After         []*Dependency          `protobuf:"bytes,11,rep,name=after,proto3" json:"after,omitempty"`
-	Digest        []byte                 `protobuf:"bytes,12,opt,name=digest,proto3" json:"digest,omitempty"`        // equal for specs whose tasks are alike
-	Effective     uint32                 `protobuf:"varint,13,opt,name=effective,proto3" json:"effective,omitempty"` // set by the machine: see Job
-	HealthyMs     int64                  `protobuf:"varint,14,opt,name=healthy_ms,json=healthyMs,proto3" json:"healthy_ms,omitempty"`
-	Stages        *Stages                `protobuf:"bytes,15,opt,name=stages,proto3" json:"stages,omitempty"` // only its reducers are set
-	Restart       Shape_Restart          `protobuf:"varint,20,opt,name=restart,proto3,enum=dc.work.v1.Shape_Restart" json:"restart,omitempty"`
-	Surge         uint32                 `protobuf:"varint,30,opt,name=surge,proto3" json:"surge,omitempty"` // the extra tasks of an update; behind the gate of 0.13
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Kind        Job_Kind               `protobuf:"varint,1,opt,name=kind,proto3,enum=dc.work.v1.Job_Kind" json:"kind,omitempty"`
+	Count       uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Need        []int64                `protobuf:"varint,3,rep,packed,name=need,proto3" json:"need,omitempty"`
+	Ports       []uint32               `protobuf:"varint,4,rep,packed,name=ports,proto3" json:"ports,omitempty"` // the static ones
+	Preemptible bool                   `protobuf:"varint,5,opt,name=preemptible,proto3" json:"preemptible,omitempty"`
+	Retries     uint32                 `protobuf:"varint,6,opt,name=retries,proto3" json:"retries,omitempty"`
+	WithinMs    int64                  `protobuf:"varint,7,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
+	DelayMs     int64                  `protobuf:"varint,8,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	Canary      bool                   `protobuf:"varint,9,opt,name=canary,proto3" json:"canary,omitempty"`
+	Together    bool                   `protobuf:"varint,10,opt,name=together,proto3" json:"together,omitempty"`
+	After       []*Dependency          `protobuf:"bytes,11,rep,name=after,proto3" json:"after,omitempty"`
+	Digest      []byte                 `protobuf:"bytes,12,opt,name=digest,proto3" json:"digest,omitempty"`        // equal for specs whose tasks are alike
+	Effective   uint32                 `protobuf:"varint,13,opt,name=effective,proto3" json:"effective,omitempty"` // set by the machine: see Job
+	HealthyMs   int64                  `protobuf:"varint,14,opt,name=healthy_ms,json=healthyMs,proto3" json:"healthy_ms,omitempty"`
+	Stages      *Stages                `protobuf:"bytes,15,opt,name=stages,proto3" json:"stages,omitempty"` // only its reducers are set
+	Restart     Shape_Restart          `protobuf:"varint,20,opt,name=restart,proto3,enum=dc.work.v1.Shape_Restart" json:"restart,omitempty"`
+	Surge       uint32                 `protobuf:"varint,30,opt,name=surge,proto3" json:"surge,omitempty"` // the extra tasks of an update; behind the gate of 0.13
+	// These are set behind the gate of 0.13.
+	Ids           uint32  `protobuf:"varint,31,opt,name=ids,proto3" json:"ids,omitempty"`      // see Job
+	Sbatch        *Sbatch `protobuf:"bytes,32,opt,name=sbatch,proto3" json:"sbatch,omitempty"` // if the spec has that section
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1562,6 +1573,227 @@ func (x *Shape) GetSurge() uint32 {
 	return 0
 }
 
+func (x *Shape) GetIds() uint32 {
+	if x != nil {
+		return x.Ids
+	}
+	return 0
+}
+
+func (x *Shape) GetSbatch() *Sbatch {
+	if x != nil {
+		return x.Sbatch
+	}
+	return nil
+}
+
+// Sbatch is what Slurm's commands show of a batch job's spec, and the options that the state machine obeys.
+type Sbatch struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // as submitted; empty unless the spec has the section sbatch
+	Partition   string                 `protobuf:"bytes,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	Account     string                 `protobuf:"bytes,3,opt,name=account,proto3" json:"account,omitempty"`
+	Nodes       uint32                 `protobuf:"varint,4,opt,name=nodes,proto3" json:"nodes,omitempty"` // with several, the job has a task for each
+	Tasks       uint32                 `protobuf:"varint,5,opt,name=tasks,proto3" json:"tasks,omitempty"` // of srun, on all nodes together
+	CpusPerTask uint32                 `protobuf:"varint,6,opt,name=cpus_per_task,json=cpusPerTask,proto3" json:"cpus_per_task,omitempty"`
+	TimeMs      int64                  `protobuf:"varint,7,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"` // 0: no limit
+	Array       bool                   `protobuf:"varint,8,opt,name=array,proto3" json:"array,omitempty"`
+	// Task i of an array has the index indexes[i], or without those first + i*step.
+	First     uint32   `protobuf:"varint,9,opt,name=first,proto3" json:"first,omitempty"`
+	Step      uint32   `protobuf:"varint,10,opt,name=step,proto3" json:"step,omitempty"`
+	Indexes   []uint32 `protobuf:"varint,11,rep,packed,name=indexes,proto3" json:"indexes,omitempty"`
+	Parallel  uint32   `protobuf:"varint,12,opt,name=parallel,proto3" json:"parallel,omitempty"`
+	Hold      bool     `protobuf:"varint,13,opt,name=hold,proto3" json:"hold,omitempty"`
+	NoRequeue bool     `protobuf:"varint,14,opt,name=no_requeue,json=noRequeue,proto3" json:"no_requeue,omitempty"`
+	Singleton bool     `protobuf:"varint,15,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	// These are for the job's owner only.
+	Comment       string `protobuf:"bytes,20,opt,name=comment,proto3" json:"comment,omitempty"`
+	Command       string `protobuf:"bytes,21,opt,name=command,proto3" json:"command,omitempty"`
+	Workdir       string `protobuf:"bytes,22,opt,name=workdir,proto3" json:"workdir,omitempty"`
+	Stdin         string `protobuf:"bytes,23,opt,name=stdin,proto3" json:"stdin,omitempty"`
+	Stdout        string `protobuf:"bytes,24,opt,name=stdout,proto3" json:"stdout,omitempty"`
+	Stderr        string `protobuf:"bytes,25,opt,name=stderr,proto3" json:"stderr,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sbatch) Reset() {
+	*x = Sbatch{}
+	mi := &file_work_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sbatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sbatch) ProtoMessage() {}
+
+func (x *Sbatch) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sbatch.ProtoReflect.Descriptor instead.
+func (*Sbatch) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Sbatch) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Sbatch) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *Sbatch) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *Sbatch) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *Sbatch) GetTasks() uint32 {
+	if x != nil {
+		return x.Tasks
+	}
+	return 0
+}
+
+func (x *Sbatch) GetCpusPerTask() uint32 {
+	if x != nil {
+		return x.CpusPerTask
+	}
+	return 0
+}
+
+func (x *Sbatch) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *Sbatch) GetArray() bool {
+	if x != nil {
+		return x.Array
+	}
+	return false
+}
+
+func (x *Sbatch) GetFirst() uint32 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *Sbatch) GetStep() uint32 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *Sbatch) GetIndexes() []uint32 {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *Sbatch) GetParallel() uint32 {
+	if x != nil {
+		return x.Parallel
+	}
+	return 0
+}
+
+func (x *Sbatch) GetHold() bool {
+	if x != nil {
+		return x.Hold
+	}
+	return false
+}
+
+func (x *Sbatch) GetNoRequeue() bool {
+	if x != nil {
+		return x.NoRequeue
+	}
+	return false
+}
+
+func (x *Sbatch) GetSingleton() bool {
+	if x != nil {
+		return x.Singleton
+	}
+	return false
+}
+
+func (x *Sbatch) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
+func (x *Sbatch) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *Sbatch) GetWorkdir() string {
+	if x != nil {
+		return x.Workdir
+	}
+	return ""
+}
+
+func (x *Sbatch) GetStdin() string {
+	if x != nil {
+		return x.Stdin
+	}
+	return ""
+}
+
+func (x *Sbatch) GetStdout() string {
+	if x != nil {
+		return x.Stdout
+	}
+	return ""
+}
+
+func (x *Sbatch) GetStderr() string {
+	if x != nil {
+		return x.Stderr
+	}
+	return ""
+}
+
 // A Pull is the job that fetches an image from its registry.
 type Pull struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1574,7 +1806,7 @@ type Pull struct {
 
 func (x *Pull) Reset() {
 	*x = Pull{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1818,7 @@ func (x *Pull) String() string {
 func (*Pull) ProtoMessage() {}
 
 func (x *Pull) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1831,7 @@ func (x *Pull) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pull.ProtoReflect.Descriptor instead.
 func (*Pull) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Pull) GetImage() string {
@@ -1636,7 +1868,7 @@ type Stages struct {
 
 func (x *Stages) Reset() {
 	*x = Stages{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1880,7 @@ func (x *Stages) String() string {
 func (*Stages) ProtoMessage() {}
 
 func (x *Stages) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1893,7 @@ func (x *Stages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stages.ProtoReflect.Descriptor instead.
 func (*Stages) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Stages) GetSplits() uint32 {
@@ -1707,7 +1939,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1951,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1964,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -1843,7 +2075,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +2087,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +2100,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -2036,7 +2268,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2280,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2293,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -2090,7 +2322,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2102,7 +2334,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2115,7 +2347,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Span) GetStart() int64 {
@@ -2149,7 +2381,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2161,7 +2393,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2174,7 +2406,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -2212,7 +2444,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +2456,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +2469,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Node) GetId() uint64 {
@@ -2336,7 +2568,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2580,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2593,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Event) GetWhat() string {
@@ -2404,7 +2636,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2648,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2661,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2463,7 +2695,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2707,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2720,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2515,7 +2747,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +2759,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +2772,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2572,7 +2804,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2816,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2829,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2654,7 +2886,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2898,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2911,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2717,7 +2949,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2961,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2974,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -2794,7 +3026,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +3038,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +3051,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -2878,7 +3110,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +3122,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3135,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -2971,7 +3203,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +3215,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +3228,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -3114,7 +3346,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3358,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3371,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -3212,7 +3444,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3456,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3469,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -3292,6 +3524,7 @@ type Assignment struct {
 	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
 	Image         string                 `protobuf:"bytes,40,opt,name=image,proto3" json:"image,omitempty"` // see Version
 	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
+	Ids           uint32                 `protobuf:"varint,41,opt,name=ids,proto3" json:"ids,omitempty"`                           // see Job
 	LowPorts      bool                   `protobuf:"varint,30,opt,name=low_ports,json=lowPorts,proto3" json:"low_ports,omitempty"` // its tasks may publish privileged ports
 	Peers         *Peers                 `protobuf:"bytes,31,opt,name=peers,proto3" json:"peers,omitempty"`                        // replace those of a spec with expose: all; without them, running tasks keep what they have
 	unknownFields protoimpl.UnknownFields
@@ -3300,7 +3533,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3312,7 +3545,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3325,7 +3558,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -3426,6 +3659,13 @@ func (x *Assignment) GetBreakpoints() *Breakpoints {
 	return nil
 }
 
+func (x *Assignment) GetIds() uint32 {
+	if x != nil {
+		return x.Ids
+	}
+	return 0
+}
+
 func (x *Assignment) GetLowPorts() bool {
 	if x != nil {
 		return x.LowPorts
@@ -3452,7 +3692,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3704,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3717,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Peers) GetConnect() []string {
@@ -3517,7 +3757,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3769,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3782,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3617,7 +3857,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3629,7 +3869,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3642,7 +3882,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3714,7 +3954,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3726,7 +3966,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3739,7 +3979,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3782,7 +4022,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +4034,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3807,7 +4047,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3846,7 +4086,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3858,7 +4098,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3871,7 +4111,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3929,7 +4169,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4181,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4194,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3996,7 +4236,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4248,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4261,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -4057,7 +4297,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4309,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4322,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{36}
+	return file_work_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -4118,7 +4358,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4370,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4383,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{37}
+	return file_work_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -4181,7 +4421,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4433,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4446,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{38}
+	return file_work_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -4264,7 +4504,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4516,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4529,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{39}
+	return file_work_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -4381,7 +4621,7 @@ type Breakpoints struct {
 
 func (x *Breakpoints) Reset() {
 	*x = Breakpoints{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +4633,7 @@ func (x *Breakpoints) String() string {
 func (*Breakpoints) ProtoMessage() {}
 
 func (x *Breakpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +4646,7 @@ func (x *Breakpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
 func (*Breakpoints) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{40}
+	return file_work_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Breakpoints) GetRevision() uint64 {
@@ -4442,7 +4682,7 @@ type Breakpoint struct {
 
 func (x *Breakpoint) Reset() {
 	*x = Breakpoint{}
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4454,7 +4694,7 @@ func (x *Breakpoint) String() string {
 func (*Breakpoint) ProtoMessage() {}
 
 func (x *Breakpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[41]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4467,7 +4707,7 @@ func (x *Breakpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
 func (*Breakpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{41}
+	return file_work_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Breakpoint) GetLine() string {
@@ -4521,7 +4761,7 @@ type LocalVolume struct {
 
 func (x *LocalVolume) Reset() {
 	*x = LocalVolume{}
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4533,7 +4773,7 @@ func (x *LocalVolume) String() string {
 func (*LocalVolume) ProtoMessage() {}
 
 func (x *LocalVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[42]
+	mi := &file_work_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4546,7 +4786,7 @@ func (x *LocalVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVolume.ProtoReflect.Descriptor instead.
 func (*LocalVolume) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{42}
+	return file_work_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LocalVolume) GetId() uint64 {
@@ -4650,7 +4890,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4662,7 +4902,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[44]
+	mi := &file_work_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4675,7 +4915,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9, 0}
+	return file_work_proto_rawDescGZIP(), []int{10, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -4697,7 +4937,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[47]
+	mi := &file_work_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4949,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[47]
+	mi := &file_work_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4962,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34, 0}
+	return file_work_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -4759,7 +4999,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xb4\v\n" +
+	"dc.work.v1\"\xc6\v\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -4800,7 +5040,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06health\x18+ \x01(\v2\x12.dc.work.v1.HealthR\x06health\x12\x12\n" +
 	"\x04pull\x182 \x01(\x04R\x04pull\x12\x18\n" +
 	"\apulling\x183 \x01(\tR\apulling\x12\x19\n" +
-	"\bpull_for\x184 \x01(\x04R\apullFor\x1a9\n" +
+	"\bpull_for\x184 \x01(\x04R\apullFor\x12\x10\n" +
+	"\x03ids\x185 \x01(\rR\x03ids\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\">\n" +
@@ -4853,7 +5094,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\xc0\x04\n" +
+	"\x05ENDED\x10\x02\"\xfe\x04\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -4873,11 +5114,37 @@ const file_work_proto_rawDesc = "" +
 	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\x12*\n" +
 	"\x06stages\x18\x0f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x123\n" +
 	"\arestart\x18\x14 \x01(\x0e2\x19.dc.work.v1.Shape.RestartR\arestart\x12\x14\n" +
-	"\x05surge\x18\x1e \x01(\rR\x05surge\"+\n" +
+	"\x05surge\x18\x1e \x01(\rR\x05surge\x12\x10\n" +
+	"\x03ids\x18\x1f \x01(\rR\x03ids\x12*\n" +
+	"\x06sbatch\x18  \x01(\v2\x12.dc.work.v1.SbatchR\x06sbatch\"+\n" +
 	"\aRestart\x12\b\n" +
 	"\x04EXIT\x10\x00\x12\v\n" +
 	"\aFAILURE\x10\x01\x12\t\n" +
-	"\x05NEVER\x10\x02\"Y\n" +
+	"\x05NEVER\x10\x02\"\x98\x04\n" +
+	"\x06Sbatch\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\tR\tpartition\x12\x18\n" +
+	"\aaccount\x18\x03 \x01(\tR\aaccount\x12\x14\n" +
+	"\x05nodes\x18\x04 \x01(\rR\x05nodes\x12\x14\n" +
+	"\x05tasks\x18\x05 \x01(\rR\x05tasks\x12\"\n" +
+	"\rcpus_per_task\x18\x06 \x01(\rR\vcpusPerTask\x12\x17\n" +
+	"\atime_ms\x18\a \x01(\x03R\x06timeMs\x12\x14\n" +
+	"\x05array\x18\b \x01(\bR\x05array\x12\x14\n" +
+	"\x05first\x18\t \x01(\rR\x05first\x12\x12\n" +
+	"\x04step\x18\n" +
+	" \x01(\rR\x04step\x12\x18\n" +
+	"\aindexes\x18\v \x03(\rR\aindexes\x12\x1a\n" +
+	"\bparallel\x18\f \x01(\rR\bparallel\x12\x12\n" +
+	"\x04hold\x18\r \x01(\bR\x04hold\x12\x1d\n" +
+	"\n" +
+	"no_requeue\x18\x0e \x01(\bR\tnoRequeue\x12\x1c\n" +
+	"\tsingleton\x18\x0f \x01(\bR\tsingleton\x12\x18\n" +
+	"\acomment\x18\x14 \x01(\tR\acomment\x12\x18\n" +
+	"\acommand\x18\x15 \x01(\tR\acommand\x12\x18\n" +
+	"\aworkdir\x18\x16 \x01(\tR\aworkdir\x12\x14\n" +
+	"\x05stdin\x18\x17 \x01(\tR\x05stdin\x12\x16\n" +
+	"\x06stdout\x18\x18 \x01(\tR\x06stdout\x12\x16\n" +
+	"\x06stderr\x18\x19 \x01(\tR\x06stderr\"Y\n" +
 	"\x04Pull\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\x12'\n" +
@@ -5098,7 +5365,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
 	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\x121\n" +
-	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\x9f\x04\n" +
+	"\aremoved\x18\x05 \x03(\v2\x17.dc.work.v1.LocalVolumeR\aremoved\"\xb1\x04\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -5117,7 +5384,8 @@ const file_work_proto_rawDesc = "" +
 	"delegation\x12\x18\n" +
 	"\aversion\x18\f \x01(\rR\aversion\x12\x14\n" +
 	"\x05image\x18( \x01(\tR\x05image\x129\n" +
-	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x1b\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12\x10\n" +
+	"\x03ids\x18) \x01(\rR\x03ids\x12\x1b\n" +
 	"\tlow_ports\x18\x1e \x01(\bR\blowPorts\x12'\n" +
 	"\x05peers\x18\x1f \x01(\v2\x11.dc.work.v1.PeersR\x05peers\"\xa7\x01\n" +
 	"\x05Peers\x12\x18\n" +
@@ -5272,7 +5540,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),          // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),         // 1: dc.work.v1.Job.Phase
@@ -5293,116 +5561,118 @@ var file_work_proto_goTypes = []any{
 	(*Signal)(nil),         // 16: dc.work.v1.Signal
 	(*Dependency)(nil),     // 17: dc.work.v1.Dependency
 	(*Shape)(nil),          // 18: dc.work.v1.Shape
-	(*Pull)(nil),           // 19: dc.work.v1.Pull
-	(*Stages)(nil),         // 20: dc.work.v1.Stages
-	(*Version)(nil),        // 21: dc.work.v1.Version
-	(*Task)(nil),           // 22: dc.work.v1.Task
-	(*Sealed)(nil),         // 23: dc.work.v1.Sealed
-	(*Span)(nil),           // 24: dc.work.v1.Span
-	(*Tasks)(nil),          // 25: dc.work.v1.Tasks
-	(*Node)(nil),           // 26: dc.work.v1.Node
-	(*Event)(nil),          // 27: dc.work.v1.Event
-	(*Events)(nil),         // 28: dc.work.v1.Events
-	(*Quota)(nil),          // 29: dc.work.v1.Quota
-	(*Settings)(nil),       // 30: dc.work.v1.Settings
-	(*Control)(nil),        // 31: dc.work.v1.Control
-	(*Plan)(nil),           // 32: dc.work.v1.Plan
-	(*Placement)(nil),      // 33: dc.work.v1.Placement
-	(*Eviction)(nil),       // 34: dc.work.v1.Eviction
-	(*Decision)(nil),       // 35: dc.work.v1.Decision
-	(*Outcome)(nil),        // 36: dc.work.v1.Outcome
-	(*Heartbeat)(nil),      // 37: dc.work.v1.Heartbeat
-	(*Orders)(nil),         // 38: dc.work.v1.Orders
-	(*Assignment)(nil),     // 39: dc.work.v1.Assignment
-	(*Peers)(nil),          // 40: dc.work.v1.Peers
-	(*Allocation)(nil),     // 41: dc.work.v1.Allocation
-	(*Endpoint)(nil),       // 42: dc.work.v1.Endpoint
-	(*Load)(nil),           // 43: dc.work.v1.Load
-	(*Attempt)(nil),        // 44: dc.work.v1.Attempt
-	(*Look)(nil),           // 45: dc.work.v1.Look
-	(*Sight)(nil),          // 46: dc.work.v1.Sight
-	(*Usage)(nil),          // 47: dc.work.v1.Usage
-	(*Exec)(nil),           // 48: dc.work.v1.Exec
-	(*ExecOutput)(nil),     // 49: dc.work.v1.ExecOutput
-	(*Delegation)(nil),     // 50: dc.work.v1.Delegation
-	(*Placed)(nil),         // 51: dc.work.v1.Placed
-	(*Breakpoints)(nil),    // 52: dc.work.v1.Breakpoints
-	(*Breakpoint)(nil),     // 53: dc.work.v1.Breakpoint
-	(*LocalVolume)(nil),    // 54: dc.work.v1.LocalVolume
-	nil,                    // 55: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil),   // 56: dc.work.v1.Version.Near
-	nil,                    // 57: dc.work.v1.Node.LabelsEntry
-	nil,                    // 58: dc.work.v1.Peers.HostsEntry
-	(*Sight_File)(nil),     // 59: dc.work.v1.Sight.File
-	nil,                    // 60: dc.work.v1.Placed.MountsEntry
+	(*Sbatch)(nil),         // 19: dc.work.v1.Sbatch
+	(*Pull)(nil),           // 20: dc.work.v1.Pull
+	(*Stages)(nil),         // 21: dc.work.v1.Stages
+	(*Version)(nil),        // 22: dc.work.v1.Version
+	(*Task)(nil),           // 23: dc.work.v1.Task
+	(*Sealed)(nil),         // 24: dc.work.v1.Sealed
+	(*Span)(nil),           // 25: dc.work.v1.Span
+	(*Tasks)(nil),          // 26: dc.work.v1.Tasks
+	(*Node)(nil),           // 27: dc.work.v1.Node
+	(*Event)(nil),          // 28: dc.work.v1.Event
+	(*Events)(nil),         // 29: dc.work.v1.Events
+	(*Quota)(nil),          // 30: dc.work.v1.Quota
+	(*Settings)(nil),       // 31: dc.work.v1.Settings
+	(*Control)(nil),        // 32: dc.work.v1.Control
+	(*Plan)(nil),           // 33: dc.work.v1.Plan
+	(*Placement)(nil),      // 34: dc.work.v1.Placement
+	(*Eviction)(nil),       // 35: dc.work.v1.Eviction
+	(*Decision)(nil),       // 36: dc.work.v1.Decision
+	(*Outcome)(nil),        // 37: dc.work.v1.Outcome
+	(*Heartbeat)(nil),      // 38: dc.work.v1.Heartbeat
+	(*Orders)(nil),         // 39: dc.work.v1.Orders
+	(*Assignment)(nil),     // 40: dc.work.v1.Assignment
+	(*Peers)(nil),          // 41: dc.work.v1.Peers
+	(*Allocation)(nil),     // 42: dc.work.v1.Allocation
+	(*Endpoint)(nil),       // 43: dc.work.v1.Endpoint
+	(*Load)(nil),           // 44: dc.work.v1.Load
+	(*Attempt)(nil),        // 45: dc.work.v1.Attempt
+	(*Look)(nil),           // 46: dc.work.v1.Look
+	(*Sight)(nil),          // 47: dc.work.v1.Sight
+	(*Usage)(nil),          // 48: dc.work.v1.Usage
+	(*Exec)(nil),           // 49: dc.work.v1.Exec
+	(*ExecOutput)(nil),     // 50: dc.work.v1.ExecOutput
+	(*Delegation)(nil),     // 51: dc.work.v1.Delegation
+	(*Placed)(nil),         // 52: dc.work.v1.Placed
+	(*Breakpoints)(nil),    // 53: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),     // 54: dc.work.v1.Breakpoint
+	(*LocalVolume)(nil),    // 55: dc.work.v1.LocalVolume
+	nil,                    // 56: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil),   // 57: dc.work.v1.Version.Near
+	nil,                    // 58: dc.work.v1.Node.LabelsEntry
+	nil,                    // 59: dc.work.v1.Peers.HostsEntry
+	(*Sight_File)(nil),     // 60: dc.work.v1.Sight.File
+	nil,                    // 61: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	15, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	55, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	56, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	14, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	52, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	53, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
 	16, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	17, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	20, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	21, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
 	13, // 10: dc.work.v1.Job.health:type_name -> dc.work.v1.Health
 	3,  // 11: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 12: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
 	17, // 13: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	20, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	21, // 14: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
 	4,  // 15: dc.work.v1.Shape.restart:type_name -> dc.work.v1.Shape.Restart
-	18, // 16: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
-	56, // 17: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	50, // 18: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	19, // 19: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
-	5,  // 20: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	6,  // 21: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	23, // 22: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	24, // 23: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	24, // 24: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	22, // 25: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	57, // 26: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	27, // 27: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	29, // 28: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	7,  // 29: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	14, // 30: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	52, // 31: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
-	33, // 32: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	34, // 33: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	35, // 34: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	6,  // 35: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	8,  // 36: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	9,  // 37: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	23, // 38: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	56, // 39: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	39, // 40: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	54, // 41: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
-	15, // 42: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	16, // 43: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	41, // 44: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	50, // 45: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	52, // 46: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
-	40, // 47: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
-	58, // 48: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
-	26, // 49: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	44, // 50: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	10, // 51: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	24, // 52: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	59, // 53: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	47, // 54: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	44, // 55: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	15, // 56: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	50, // 57: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	60, // 58: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	53, // 59: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
-	11, // 60: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	19, // 16: dc.work.v1.Shape.sbatch:type_name -> dc.work.v1.Sbatch
+	18, // 17: dc.work.v1.Pull.shape:type_name -> dc.work.v1.Shape
+	57, // 18: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	51, // 19: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	20, // 20: dc.work.v1.Version.pull:type_name -> dc.work.v1.Pull
+	5,  // 21: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	6,  // 22: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	24, // 23: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	25, // 24: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	25, // 25: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	23, // 26: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	58, // 27: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	28, // 28: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	30, // 29: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	7,  // 30: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	14, // 31: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	53, // 32: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	34, // 33: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	35, // 34: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	36, // 35: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	6,  // 36: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	8,  // 37: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	9,  // 38: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	24, // 39: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	57, // 40: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	40, // 41: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	55, // 42: dc.work.v1.Orders.removed:type_name -> dc.work.v1.LocalVolume
+	15, // 43: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	16, // 44: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	42, // 45: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	51, // 46: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	53, // 47: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	41, // 48: dc.work.v1.Assignment.peers:type_name -> dc.work.v1.Peers
+	59, // 49: dc.work.v1.Peers.hosts:type_name -> dc.work.v1.Peers.HostsEntry
+	27, // 50: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	45, // 51: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	10, // 52: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	25, // 53: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	60, // 54: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	48, // 55: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	45, // 56: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	15, // 57: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	51, // 58: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	61, // 59: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	54, // 60: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	11, // 61: dc.work.v1.LocalVolume.state:type_name -> dc.work.v1.LocalVolume.State
+	62, // [62:62] is the sub-list for method output_type
+	62, // [62:62] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -5411,15 +5681,15 @@ func file_work_proto_init() {
 		return
 	}
 	file_work_proto_msgTypes[4].OneofWrappers = []any{}
-	file_work_proto_msgTypes[19].OneofWrappers = []any{}
-	file_work_proto_msgTypes[37].OneofWrappers = []any{}
+	file_work_proto_msgTypes[20].OneofWrappers = []any{}
+	file_work_proto_msgTypes[38].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

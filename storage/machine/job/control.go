@@ -81,6 +81,9 @@ func (j *openJob) controlLive(c *work.Control) error {
 
 func (j *openJob) controlTask(c *work.Control) error {
 	t := j.task(*c.Task)
+	if (c.Verb == work.Control_STOP || c.Verb == work.Control_KILL) && j.cancelPending(*c.Task) {
+		return nil
+	}
 	if !t.Active() {
 		return j.refuse("task %d is not on a node", *c.Task)
 	}
@@ -132,6 +135,8 @@ func (j *openJob) signal(c *work.Control) {
 
 func (j *openJob) scale(count uint32) error {
 	switch begun := max(1, min(j.Top, j.Count)); {
+	case j.shape(j.Version).Sbatch != nil:
+		return j.refuse("a job of sbatch cannot be scaled")
 	case j.Kind != work.Job_BATCH && j.Kind != work.Job_SERVICE, j.Stages != nil:
 		return j.refuse("a job of type %s cannot be scaled", j.Type())
 	case count > dc.MaxJobTasks:

@@ -148,6 +148,11 @@ func (j *openJob) judge(t *work.Task, what work.Outcome_What) {
 	case !endless && t.Cause == work.Task_CANCELLED:
 		t.State = work.Task_STOPPED
 		j.Stopped++
+	case j.endsInsteadOfRequeue(t, shape, what):
+		if what == work.Outcome_LOST {
+			t.Cause = work.Task_LOST
+		}
+		j.fail(t, shape)
 	case what == work.Outcome_STOPPED || j.Phase == work.Job_STOPPING:
 	case what == work.Outcome_LOST && j.Kind != work.Job_EACH:
 		t.Cause, t.NotBeforeMs = work.Task_LOST, t.PlacedMs+lostDelayMs
@@ -157,11 +162,15 @@ func (j *openJob) judge(t *work.Task, what work.Outcome_What) {
 	case endless || t.Failures < shape.Retries && what != work.Outcome_LOST:
 		j.backOff(t, shape)
 	default:
-		t.State = work.Task_FAILED
-		t.Failures++
-		if j.Failed++; shape.Together {
-			j.stop(false, fmt.Sprintf("task %d has failed, and the tasks run together", t.Index))
-		}
+		j.fail(t, shape)
+	}
+}
+
+func (j *openJob) fail(t *work.Task, shape *work.Shape) {
+	t.State = work.Task_FAILED
+	t.Failures++
+	if j.Failed++; shape.Together {
+		j.stop(false, fmt.Sprintf("task %d has failed, and the tasks run together", t.Index))
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 func Admit(r storage.Reader, c *command.JobsSubmit) error {
 	const op = "job.submit"
 	j := ByName(r, c.Name)
-	if c.SharedName && taken(j, c.Owner) {
+	if c.SharedName && (taken(j, c.Owner) || c.Shape.Sbatch != nil) {
 		j = nil // the job gets another name
 	}
 	switch {
@@ -48,7 +48,7 @@ func Admit(r storage.Reader, c *command.JobsSubmit) error {
 			return dc.Errorf(dc.Invalid, op, c.Name, "a cycle: %s after %.1000s", c.Name, strings.Join(path, " after "))
 		}
 	}
-	return nil
+	return admitSbatch(r, c, j)
 }
 
 // taken tells whether j, which may be nil, keeps a new job of owner from having its name.
@@ -56,13 +56,14 @@ func taken(j *work.Job, owner *work.Owner) bool {
 	return j != nil && (!j.Ended() || j.Owner.Uid != owner.Uid)
 }
 
+const longestName = 63 // in a spec
+
 // numbered makes a name that no job has, of one that is taken.
-func (s *step) numbered(name string) string {
-	const longest = 63 // of a name in a spec
+func (s *step) numbered(name string) (_ string, number uint64) {
 	for n := s.state.LastJob + 1; ; n++ {
 		suffix := fmt.Sprintf("-%d", n)
-		if free := name[:min(len(name), longest-len(suffix))] + suffix; ByName(s, free) == nil {
-			return free
+		if free := name[:min(len(name), longestName-len(suffix))] + suffix; ByName(s, free) == nil {
+			return free, n
 		}
 	}
 }
@@ -92,8 +93,12 @@ func (s *step) submit(c *command.JobsSubmit) error {
 	if err := Admit(s, c); err != nil {
 		return err
 	}
-	if c.SharedName && taken(ByName(s, c.Name), c.Owner) {
-		c.Name = s.numbered(c.Name)
+	switch {
+	case c.SharedName && c.Shape.Sbatch != nil:
+		s.submitSbatch(c)
+		return nil
+	case c.SharedName && taken(ByName(s, c.Name), c.Owner):
+		c.Name, _ = s.numbered(c.Name)
 	}
 	for n := s.state.LastJob + 1; c.Name == ""; n++ {
 		if name := fmt.Sprintf("job-%d", n); ByName(s, name) == nil {
@@ -136,8 +141,11 @@ func (s *step) submit(c *command.JobsSubmit) error {
 
 // create makes a run of a name.
 func (s *step) create(c *command.JobsSubmit, run uint32) *openJob {
-	s.state.LastJob++
-	return s.createAs(s.state.LastJob, c, run)
+	id := s.state.LastJob + 1
+	s.state.LastJob += uint64(max(1, c.Shape.Ids))
+	j := s.createAs(id, c, run)
+	j.Ids = c.Shape.Ids
+	return j
 }
 
 func (s *step) createAs(id uint64, c *command.JobsSubmit, run uint32) *openJob {
