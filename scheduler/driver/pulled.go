@@ -27,14 +27,19 @@ func (p *Process) providePuller() error {
 	if command := p.Task().Spec.Command; !p.Sandbox || len(command) == 0 || command[0] != jobspec.PullProgram {
 		return nil
 	}
-	name := filepath.Base(jobspec.PullProgram)
-	beside, _ := filepath.EvalSymlinks(p.driver.cfg.Shim[0])
+	program, err := p.driver.findDcctl()
+	p.Programs = map[string]string{jobspec.PullProgram: program}
+	return err
+}
+
+func (d *Driver) findDcctl() (string, error) {
+	const name = "dcctl"
+	beside, _ := filepath.EvalSymlinks(d.cfg.Shim[0])
 	program, err := exec.LookPath(filepath.Join(filepath.Dir(beside), name))
 	if err != nil {
 		if program, err = exec.LookPath(name); err != nil {
-			return errors.New("this node has no dcctl; install it beside dcd")
+			return "", errors.New("this node has no dcctl; install it beside dcd")
 		}
 	}
-	p.Programs = map[string]string{jobspec.PullProgram: program}
-	return nil
+	return program, nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"missingos/scheduler/driver/shim"
@@ -26,10 +27,12 @@ func inTree(root, name string) string {
 }
 
 // redirect puts a shell before the command if the spec names a working directory or files for its streams. The shell
-// opens them with the task's permissions, which the shim does not have, and then becomes the command.
-func (p *Process) redirect(root string) {
+// opens them with the task's permissions, which the shim does not have, and then becomes the command, with the further
+// variables in kept.
+func (p *Process) redirect(root string, kept ...string) {
 	s := p.record.Task.Spec
-	changesDir := s.Workdir != s.ImageWorkdir() // the runtime enters a directory of the image
+	onHost := s.FromSbatch() && s.ImageWorkdir() != ""    // and so perhaps not on this one
+	changesDir := onHost || s.Workdir != s.ImageWorkdir() // the runtime enters a directory of the image
 	if !changesDir && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
 		return
 	}
@@ -39,7 +42,14 @@ func (p *Process) redirect(root string) {
 		if s.Script != "" && !path.IsAbs(p.Command[0]) { // the script is out of the owner's reach after cd
 			steps, p.Command = append(steps, "exec 9<"+shellQuote(p.Command[0])), []string{"/dev/fd/9"}
 		}
-		steps = append(steps, "cd "+shellQuote(inTree(root, s.Workdir)))
+		if s.FromSbatch() && slices.Contains(p.Env, jobspec.TaskDirVariable+"=.") { // and so are Slurm's commands
+			steps = append(steps, "exec 8<.", jobspec.TaskDirVariable+"=/proc/$$/fd/8", "PATH=/proc/$$/fd/8${PATH#.}")
+		}
+		cd := "cd " + shellQuote(inTree(root, s.Workdir))
+		if onHost {
+			cd = "{ " + cd + " 2>/dev/null; dc_cd=$?; }"
+		}
+		steps = append(steps, cd)
 	}
 	if s.Stdin != "" {
 		steps = append(steps, "command exec <"+file(s.Stdin))
@@ -53,6 +63,13 @@ func (p *Process) redirect(root string) {
 		}
 		// Appending keeps tasks and streams that share a file from overwriting each other.
 		steps = append(steps, fmt.Sprintf("command exec %d>>%s", i+1, file(pattern)))
+	}
+	if onHost {
+		message := shellQuote("sbatch: error: cannot change to " + s.Workdir + "; the job starts in")
+		steps = append(steps, `{ [ $dc_cd = 0 ] || printf '%s %s\n' `+message+` "$PWD" >&2; }`)
+	}
+	if len(kept) > 0 {
+		p.Command = slices.Concat([]string{"/usr/bin/env"}, kept, p.Command)
 	}
 	line := fmt.Sprintf(`%s || exit %d; exec "$@"`, strings.Join(steps, " && "), shim.CannotStart)
 	p.Command = append([]string{"/bin/sh", "-c", line, "dc"}, p.Command...)

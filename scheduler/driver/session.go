@@ -38,8 +38,12 @@ func (d *Driver) Session(ctx context.Context, a *work.Attempt, start *session.St
 		return p.sessionError(dc.Busy, "it is frozen, and so would the command be; thaw it, or use dcctl debug attach")
 	}
 	defer p.sessions.Add(-1)
-	if p.sessions.Add(1) > maxSessions {
-		return p.sessionError(dc.Busy, "it has reached the limit of %d sessions", maxSessions)
+	most := maxSessions
+	if s := p.Task().Spec; s != nil && s.FromSbatch() { // each core may have a step of srun
+		most += s.Cores()
+	}
+	if int(p.sessions.Add(1)) > most {
+		return p.sessionError(dc.Busy, "it has reached the limit of %d sessions", most)
 	}
 	c := &conversation{task: p, peer: peer, cleanUp: func() {}}
 	if start.Terminal != nil {

@@ -135,7 +135,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.KeepDisconnected {
 		p.KeepFor = dc.JobKeepAlone
 	}
-	if err := cmp.Or(p.providePuller(), p.contain(ctx)); err != nil {
+	if err := cmp.Or(p.providePuller(), p.provideSlurm(), p.contain(ctx)); err != nil {
 		return err
 	}
 	if p.Sandbox {
@@ -201,6 +201,9 @@ func (p *Process) describe(img *image.Image) {
 	env[traceVariable] = newTraceparent(t.Owner.Uid)
 	maps.Copy(env, t.Spec.Env)
 	maps.Copy(env, t.Env)
+	if t.Spec.FromSbatch() {
+		p.addSlurmEnv(env, dir, root)
+	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		p.Env = append(p.Env, name+"="+env[name])
 	}
@@ -220,6 +223,10 @@ func (p *Process) describe(img *image.Image) {
 	}
 	expanded := p.expand(slices.Concat(verbatim, t.Spec.Command, t.Spec.Args))
 	p.Command = slices.Concat(verbatim, expanded[len(verbatim):])
+	if t.Spec.FromSbatch() {
+		p.describeSlurm(root)
+		return
+	}
 	p.redirect(root)
 }
 

@@ -94,7 +94,7 @@ func (s *Spec) shm() value {
 
 func (p *parser) checkContainer() error {
 	switch s := p.spec; {
-	case s.ImageWorkdir() != "" && (s.Image == "" || s.MapReduce.Enabled):
+	case s.ImageWorkdir() != "" && !s.FromSbatch() && (s.Image == "" || s.MapReduce.Enabled):
 		return refuse(p.seen["workdir"], "workdir: %v", checkWorkdir(s.Workdir))
 	case len(s.Tmpfs) > 0 && s.Image == "":
 		return refuse(p.seen["tmpfs"], "tmpfs needs an image; other tasks have /dev/shm")

@@ -122,8 +122,8 @@ func (b *Sbatch) Layout() []int {
 	return layout
 }
 
-// repeated writes numbers as Slurm does in its variables: 2,2,2,1 is 2(x3),1.
-func repeated(numbers []int) string {
+// Repeated writes numbers as Slurm does in its variables: 2,2,2,1 is 2(x3),1.
+func Repeated(numbers []int) string {
 	var parts []string
 	for len(numbers) > 0 {
 		n := 1
@@ -143,7 +143,7 @@ func repeated(numbers []int) string {
 func (s *Spec) addSbatchEnv(env map[string]string) {
 	b, nodes := &s.Sbatch, strconv.Itoa(s.Sbatch.Nodes)
 	env["SLURM_JOB_NAME"], env["SLURM_JOB_NUM_NODES"], env["SLURM_NNODES"] = b.Name, nodes, nodes
-	env["SLURM_TASKS_PER_NODE"] = repeated(b.Layout())
+	env["SLURM_TASKS_PER_NODE"] = Repeated(b.Layout())
 	if b.Nodes > 1 {
 		env["SLURM_JOB_CPUS_PER_NODE"] += "(x" + nodes + ")"
 	}

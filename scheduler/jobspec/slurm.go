@@ -86,21 +86,28 @@ var patternSymbol = regexp.MustCompile(`%(\d{0,2})([%AaJjNnstux])`)
 
 // Path fills in a file name pattern of sbatch(1), such as out-%A_%3a.txt.
 func (s *Spec) Path(pattern string, i Instance) string {
-	const widest = 10
 	id := s.slurmID(i)
-	numbers := map[string]string{
+	values := map[string]string{
 		"A": fmt.Sprint(i.Attempt.Job), "a": strconv.Itoa(s.Index(i.Attempt.Task)),
 		"j": id, "J": id, "n": "0", "t": "0",
+		"N": i.Node, "s": "batch", "u": i.User, "x": cmp.Or(s.Sbatch.Name, s.Env["SLURM_JOB_NAME"], i.Job),
 	}
-	words := map[string]string{
-		"%": "%", "N": i.Node, "s": "batch", "u": i.User, "x": cmp.Or(s.Sbatch.Name, s.Env["SLURM_JOB_NAME"], i.Job),
-	}
+	return FillPattern(pattern, func(symbol string) string { return values[symbol] })
+}
+
+// FillPattern fills in such a pattern with the values of its symbols, and pads numbers.
+func FillPattern(pattern string, value func(symbol string) string) string {
+	const widest = 10
 	return patternSymbol.ReplaceAllStringFunc(pattern, func(symbol string) string {
 		m := patternSymbol.FindStringSubmatch(symbol)
-		if n, isNumber := numbers[m[2]]; isNumber {
-			return strings.Repeat("0", max(0, min(atoi(m[1]), widest)-len(n))) + n
+		if m[2] == "%" {
+			return "%"
 		}
-		return words[m[2]]
+		v := value(m[2])
+		if strings.Contains("Nux", m[2]) || v == "batch" {
+			return v
+		}
+		return strings.Repeat("0", max(0, min(atoi(m[1]), widest)-len(v))) + v
 	})
 }
 

@@ -73,7 +73,9 @@ type Brief struct {
 	HasSecrets     bool   `json:",omitempty"`
 	OwnProgram     bool   `json:",omitempty"` // the sandbox has ProgramPath
 
-	Programs map[string]string `json:",omitempty"` // files of the host that are copied, by their paths in the sandbox
+	Programs map[string]string `json:",omitempty"` // programs of the host, by their paths in the sandbox
+
+	Slurm Slurm `json:",omitzero"`
 
 	Contained bool   `json:",omitempty"`
 	RootID    uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace

@@ -67,8 +67,14 @@ func (s *shim) isolate() error {
 	if s.HasSecrets {
 		b.mkdir(0o755, root+SecretsPath)
 	}
+	if s.Slurm.Dcctl != "" {
+		b.do("make", SlurmPath, func() error { return linkSlurm(root+SlurmPath, "") })
+	}
 	for inside, from := range programs {
-		b.do("copy", inside, func() error { return copyProgram(from, inside) })
+		b.do("provide", inside, func() error { return provideProgram(from, inside) })
+	}
+	if alias := s.Slurm.TreeAlias; alias != "" {
+		s.Volumes = append(s.Volumes, Volume{Target: alias, Dir: true})
 	}
 	points := b.mountPoints(s)
 	b.do("make read-only", "/", func() error {
@@ -140,7 +146,11 @@ func (b *builder) host(s *shim) {
 	b.resolver(s)
 	b.do("hide", "mounts of /dc", hideTrees)
 	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {
-		b.mount("dc", root+s.Hide, "tmpfs", 0, "mode=0")
+		mode := "mode=0"
+		if within(s.Slurm.TreeAlias, s.Hide) { // the way there leads through this empty directory
+			mode = "mode=111"
+		}
+		b.mount("dc", root+s.Hide, "tmpfs", 0, mode)
 	}
 }
 

@@ -44,6 +44,7 @@ type shim struct {
 
 	firstPID atomic.Int64  // pid, for other goroutines
 	resolver *os.File      // the sandbox's resolv.conf, if it is mounted on a file of the host
+	treeLink string        // see linkTree
 	renewed  chan struct{} // holds a token when the lease has been extended
 	spared   sync.Map      // the ids of the sessions that get no stop signal
 	hangUp   chan struct{} // closed when the first process has ended within the grace period
@@ -55,6 +56,7 @@ type shim struct {
 	tied          bool
 	outlived      bool // hangUp is closed
 	limit         timeLimit
+	warning       timeLimit // see Slurm.WarnAfter
 	grace, giveUp <-chan time.Time
 	exit          Exit
 
@@ -120,8 +122,9 @@ func (s *shim) run() Exit {
 		case s.pid = <-s.started:
 			s.running.Store(true)
 			s.nudge()
-			s.limit.left = s.Time
+			s.limit.left, s.warning.left = s.Time, s.Slurm.WarnAfter
 			s.limit.suspend(false)
+			s.warning.suspend(false)
 			if s.giveUp != nil {
 				s.killAll()
 			}
@@ -135,6 +138,8 @@ func (s *shim) run() Exit {
 			s.checkLease()
 		case <-s.limit.C:
 			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
+		case <-s.warning.C:
+			s.warn()
 		case <-s.abandoned:
 			s.stop(Lost, "its node's daemon did not come back")
 		case <-s.grace:
@@ -190,6 +195,7 @@ func (s *shim) obey(o Order) {
 		s.setLease(o.Curtail)
 	case o.Suspend != nil:
 		s.limit.suspend(*o.Suspend)
+		s.warning.suspend(*o.Suspend)
 	case o.Tied != nil:
 		s.tied = *o.Tied
 	case o.Signal > 0 && s.pid != 0 && !s.outlived:

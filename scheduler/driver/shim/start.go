@@ -102,6 +102,9 @@ func (s *shim) prepare() (err error) {
 	if err == nil && s.Script != nil {
 		err = errors.Join(os.WriteFile(work+"/"+ScriptFile, s.Script, scriptMode), s.give(work+"/"+ScriptFile))
 	}
+	if err == nil && s.Slurm.Dcctl != "" && !s.Sandbox {
+		err = linkSlurm(work+"/"+SlurmDir, s.Slurm.Dcctl)
+	}
 	if err = errors.Join(err, s.give(work), s.forker.open(&s.Brief)); err != nil {
 		return err
 	}

@@ -107,6 +107,10 @@ func (b *builder) mountPoints(s *shim) (points []string) {
 func (b *builder) volumes(s *shim, points []string) {
 	for i, point := range points {
 		v := s.Volumes[i]
+		if within(point, "/tmp") && v.Target == s.Slurm.TreeAlias {
+			b.do("link", v.Target, func() error { return s.linkTree(point) })
+			continue
+		}
 		if within(point, "/tmp") {
 			b.do("make a mount point for", v.Target, func() error { return createPath(root+point, v.Dir) })
 		}

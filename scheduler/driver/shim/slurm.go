@@ -1,0 +1,85 @@
+package shim
+
+import (
+	"errors"
+	"os"
+	"path"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The directory with dcctl and Slurm's commands, in a task with Brief.Slurm.
+const (
+	SlurmPath = "/run/dc/bin" // in a sandbox
+	SlurmDir  = ".bin"        // in WorkDir, without one
+)
+
+// SlurmCommands are the links to dcctl in that directory.
+var SlurmCommands = []string{"sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"}
+
+// Slurm is what a task of sbatch gets.
+type Slurm struct {
+	Dcctl     string // on the host; "" if it has none
+	TreeAlias string // a second path of TreePath in a sandbox
+
+	// WarnAfter, unless it is 0, is the running time after which WarnCommand runs in the task. Without a command, the
+	// first process gets WarnSignal.
+	WarnAfter   time.Duration
+	WarnSignal  int
+	WarnCommand []string
+}
+
+// linkSlurm makes the directory of Slurm's commands. dcctl is left out if the program is "".
+func linkSlurm(dir, program string) error {
+	err := os.Mkdir(dir, 0o755)
+	for _, name := range SlurmCommands {
+		err = errors.Join(err, os.Symlink("dcctl", dir+"/"+name))
+	}
+	if program != "" {
+		err = errors.Join(err, os.Symlink(program, dir+"/dcctl"))
+	}
+	return err
+}
+
+// linkTree makes the alias of the tree where that lies in the task's /tmp. It is a symbolic link and no mount, because
+// scripts clean up with rm -rf /tmp/*.
+func (s *shim) linkTree(point string) error {
+	s.treeLink = point
+	err := os.MkdirAll(root+path.Dir(point), workMode)
+	for dir := path.Dir(point); err == nil && len(dir) > len("/tmp"); dir = path.Dir(dir) {
+		err = s.give(root + dir)
+	}
+	return errors.Join(err, os.Symlink(TreePath, root+point))
+}
+
+// tempIsPristine tells whether the sandbox's /tmp has nothing but what linkTree has made.
+func (s *shim) tempIsPristine() bool {
+	if s.treeLink == "" {
+		return holds("/tmp", tempMode, 0)
+	}
+	for dir := path.Dir(s.treeLink); dir != "/tmp"; dir = path.Dir(dir) {
+		if !holds(dir, workMode, 1) {
+			return false
+		}
+	}
+	target, _ := os.Readlink(s.treeLink)
+	return target == TreePath && holds("/tmp", tempMode, 1)
+}
+
+// warn announces the time limit. It does not block.
+func (s *shim) warn() {
+	if s.warning = (timeLimit{}); s.grace != nil {
+		return
+	}
+	if s.Slurm.WarnCommand == nil {
+		_ = unix.Kill(s.pid, unix.Signal(s.Slurm.WarnSignal))
+		return
+	}
+	go func() {
+		if null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0); err == nil {
+			_, _ = s.spawn(&Session{Command: s.Slurm.WarnCommand}, []int{null, null, null}) // the task may be ending
+			_ = unix.Close(null)
+		}
+	}()
+}

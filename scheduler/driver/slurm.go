@@ -1,0 +1,99 @@
+package driver
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/pathname"
+)
+
+// lateWarning bounds the wait for a signal that is due before the job has begun. The script needs time to set its trap.
+const lateWarning = 30 * time.Second
+
+// provideSlurm fills in what the shim does for a task of sbatch (docs/design/slurm.md).
+func (p *Process) provideSlurm() error {
+	s := p.Task().Spec
+	if !s.FromSbatch() {
+		return nil
+	}
+	b, w := &s.Sbatch, s.Sbatch.Signal
+	program, err := p.driver.findDcctl()
+	if err != nil && (b.Nodes > 1 || w.Number != 0 && !w.Shell) { // any other script can do without
+		return err
+	}
+	p.Slurm.Dcctl = program
+	if alias := path.Clean(b.Mount); p.Sandbox && b.Mount != "" && alias != shim.TreePath {
+		p.Slurm.TreeAlias = alias
+	}
+	p.Reusable = p.Reusable && b.Nodes == 1 && w.Number == 0
+	switch {
+	case p.holdsNode():
+		p.Time = 0 // it ends with task 0, which alone tells why
+	case w.Number != 0 && s.Time > 0:
+		if p.Slurm.WarnAfter, p.Slurm.WarnSignal = s.Time-w.Before, w.Number; w.Before >= s.Time {
+			p.Slurm.WarnAfter = min(s.Time/2, lateWarning)
+		}
+		if !w.Shell {
+			p.Slurm.WarnCommand = []string{"srun", jobspec.SrunHelper, "signal", strconv.Itoa(w.Number)}
+		}
+	}
+	return nil
+}
+
+// holdsNode tells whether the task is one of a job of several nodes that does not run the script.
+func (p *Process) holdsNode() bool {
+	return p.Task().Spec.Sbatch.Nodes > 1 && p.Task().Attempt.Task > 0
+}
+
+// addSlurmEnv overrides what the submitter's environment says about its own machine or step. dir is the task's
+// directory and root the tree, both as the task sees them.
+func (p *Process) addSlurmEnv(env map[string]string, dir, root string) {
+	t := p.Task()
+	maps.DeleteFunc(env, func(name, _ string) bool {
+		return name == "DC_DIR" || strings.HasPrefix(name, "SLURM_STEP") ||
+			slices.Contains([]string{"PMI_FD", "PMI_RANK", "PMI_SIZE", jobspec.NodesVariable}, name)
+	})
+	mount, b := cmp.Or(p.Slurm.TreeAlias, root), &t.Spec.Sbatch
+	env["DC_ROOT"], env["DC_MOUNT"], env[jobspec.TaskDirVariable] = root, mount, dir
+	env[jobspec.ShapeVariable] = fmt.Sprintf(jobspec.ShapeFormat, b.Nodes, b.Tasks, b.TasksPerNode, t.Spec.Cores())
+	if b.Nodes == 1 {
+		env[jobspec.NodesVariable] = t.Env["DC_NODE"]
+	}
+	if t.Spec.Append {
+		env["SLURM_OPEN_MODE"] = "a"
+	}
+	bin := dir + "/" + shim.SlurmDir
+	if p.Sandbox {
+		bin = shim.SlurmPath
+		if _, shared := pathname.Below(mount, env["TMPDIR"]); !shared { // the host's files are read-only
+			env["TMPDIR"] = "/tmp"
+		}
+	}
+	env["PATH"] = bin + ":" + env["PATH"]
+}
+
+// describeSlurm completes the command of a task of sbatch. With one node, nothing of ours runs beside the script.
+func (p *Process) describeSlurm(root string) {
+	if p.holdsNode() {
+		p.Command = []string{"srun", jobspec.SrunHelper, "hold"}
+		return
+	}
+	var functions []string // that bash has exported; /bin/sh would drop them
+	for _, entry := range p.Env {
+		if strings.HasPrefix(entry, "BASH_FUNC_") {
+			functions = append(functions, entry)
+		}
+	}
+	p.redirect(cmp.Or(p.Slurm.TreeAlias, root), functions...)
+	if p.Task().Spec.Sbatch.Nodes > 1 {
+		p.Command = append([]string{"srun", jobspec.SrunHelper, "batch"}, p.Command...)
+	}
+}

@@ -1,0 +1,77 @@
+package driver
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"missingos/scheduler/driver/shim"
+)
+
+// withDcctl puts a script in the place of dcctl, where every user can reach it.
+func withDcctl(t *testing.T, mode os.FileMode) {
+	dir := t.TempDir()
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(dir+"/dcctl", []byte("#!/bin/sh\necho ${0##*/} \"$@\"\n"), mode); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+}
+
+func (r *rig) sbatch(keys, script string) *Task {
+	return r.task(fmt.Sprintf("slurm: true\nsbatch.name: x\nscript: %q\n%s", "#!/bin/bash\n"+script, keys))
+}
+
+func TestSlurmCommandsAreInEveryTaskOfSbatch(t *testing.T) {
+	withDcctl(t, 0o755)
+	ways(t, "bare sandbox", func(r *rig) {
+		for _, uid := range []int{os.Geteuid(), 1234} {
+			if uid != os.Geteuid() && os.Geteuid() != 0 {
+				continue
+			}
+			task := r.sbatch(`workdir: /usr
+env: ["PATH=/usr/bin:/bin", "PMI_FD=3", "BASH_FUNC_module%%=() { echo loaded; }"]`,
+				`squeue -h; pwd; module; echo ${PMI_FD-none}; touch $DC_SLURM_DIR/state`)
+			task.Owner.Uid = uint32(uid)
+			r.prints(r.begin(task, patience), "squeue -h\n/usr\nloaded\nnone\n")
+		}
+	})
+}
+
+func TestADcctlThatOnlyRootMayRunIsCopied(t *testing.T) {
+	withDcctl(t, 0o700)
+	ways(t, boxed, func(r *rig) {
+		task := r.sbatch("", "sinfo")
+		task.Owner.Uid = 1234
+		r.prints(r.begin(task, patience), "sinfo\n")
+	})
+}
+
+func TestAJobOfSbatchStartsInItsOwnDirectoryIfItMust(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		r.prints(r.begin(r.sbatch("workdir: /no/such", "pwd"), patience),
+			"/run/dc/task\nsbatch: error: cannot change to /no/such; the job starts in /run/dc/task\n")
+	})
+}
+
+func TestTheSubmittersMountLeadsToTheTree(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		for _, mount := range []string{"/tmp/c/dc", "/mnt", "/usr/no/such/dc", r.cfg.Dir + "/dc"} {
+			task := r.sbatch("sbatch.mount: "+mount, `[ $DC_MOUNT -ef /dc ] && echo $DC_MOUNT`)
+			task.Owner.Uid = 1234
+			r.prints(r.begin(task, patience), mount+"\n")
+		}
+		r.prints(r.begin(r.sbatch("sbatch.mount: /tmp/dc", "test -L /tmp/dc && echo link"), patience), "link\n")
+	})
+}
+
+func TestTheSignalBeforeTheTimeLimit(t *testing.T) {
+	ways(t, "bare sandbox", func(r *rig) {
+		// The script inherits nothing that would make the signal harmless, so it ends by it whenever it comes.
+		r.ends(r.begin(r.sbatch("time: 1h\nsbatch.signal: B:USR2@3599", "exec sleep 600"), 5*patience),
+			140, shim.Itself, "SIGUSR2")
+	})
+}
