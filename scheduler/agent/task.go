@@ -237,6 +237,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	sealed := t.seal(ctx)
 	t.agent.flushFiles(ctx, t.attempt) // first, since a loss changes the exit
 	end := outcome(p.Exit(), sealed)
+	end.TimedOut = end.What == work.Outcome_FAILED && p.Exit().TimedOut && t.agent.cfg.Format013.Check() == nil
 	t.addSplits(end)
 	if job := p.Task(); job != nil {
 		end.Reason = driver.JoinNotes(end.Reason, job.ImageNote)

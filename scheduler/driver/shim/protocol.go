@@ -133,6 +133,7 @@ type Exit struct {
 	Reason string
 
 	OutOfMemory bool `json:",omitempty"` // set by the daemon: Reason tells of an OOM kill
+	TimedOut    bool `json:",omitempty"` // the first reason to end it was its time limit
 }
 
 // Exit codes of a task that has not begun, as a shell's.

@@ -137,6 +137,7 @@ func (s *shim) run() Exit {
 		case <-s.lease.C:
 			s.checkLease()
 		case <-s.limit.C:
+			s.exit.TimedOut = s.exit.TimedOut || s.exit.Cause == Itself
 			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
 		case <-s.warning.C:
 			s.warn()
@@ -271,7 +272,7 @@ func (s *shim) finish(exit Exit) (vacant bool) {
 		vacant = false
 	}
 	if s.exit.Cause != Itself {
-		exit.Cause, exit.Reason = s.exit.Cause, s.exit.Reason
+		exit.Cause, exit.Reason, exit.TimedOut = s.exit.Cause, s.exit.Reason, s.exit.TimedOut
 	}
 	if text, err := json.Marshal(exit); err == nil {
 		_ = s.dir.WriteFile(ExitFile, text, 0o600) // on a full disk the message has to do

@@ -2069,6 +2069,7 @@ type Task struct {
 	Sealed         *Sealed                `protobuf:"bytes,20,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	HealthyUntilMs int64                  `protobuf:"varint,21,opt,name=healthy_until_ms,json=healthyUntilMs,proto3" json:"healthy_until_ms,omitempty"` // when it last ceased to be ready after having been so for Shape.healthy_ms
 	OutOfMemory    bool                   `protobuf:"varint,22,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"`          // a process of this attempt was killed for lack of memory
+	TimedOut       bool                   `protobuf:"varint,23,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`                     // this attempt was ended by its time limit
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2253,6 +2254,13 @@ func (x *Task) GetHealthyUntilMs() int64 {
 func (x *Task) GetOutOfMemory() bool {
 	if x != nil {
 		return x.OutOfMemory
+	}
+	return false
+}
+
+func (x *Task) GetTimedOut() bool {
+	if x != nil {
+		return x.TimedOut
 	}
 	return false
 }
@@ -3197,6 +3205,7 @@ type Outcome struct {
 	Splits        uint32                 `protobuf:"varint,12,opt,name=splits,proto3" json:"splits,omitempty"`                                // found by task 0 of a map/reduce job
 	Near          []*Version_Near        `protobuf:"bytes,13,rep,name=near,proto3" json:"near,omitempty"`                                     // by split
 	OutOfMemory   bool                   `protobuf:"varint,14,opt,name=out_of_memory,json=outOfMemory,proto3" json:"out_of_memory,omitempty"` // see Task; only with the formats of 0.13
+	TimedOut      bool                   `protobuf:"varint,15,opt,name=timed_out,json=timedOut,proto3" json:"timed_out,omitempty"`            // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3325,6 +3334,13 @@ func (x *Outcome) GetNear() []*Version_Near {
 func (x *Outcome) GetOutOfMemory() bool {
 	if x != nil {
 		return x.OutOfMemory
+	}
+	return false
+}
+
+func (x *Outcome) GetTimedOut() bool {
+	if x != nil {
+		return x.TimedOut
 	}
 	return false
 }
@@ -5168,7 +5184,7 @@ const file_work_proto_rawDesc = "" +
 	"\x05image\x18\x14 \x01(\tR\x05image\x12$\n" +
 	"\x04pull\x18\x15 \x01(\v2\x10.dc.work.v1.PullR\x04pull\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xdc\x06\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xf9\x06\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.dc.work.v1.Task.StateR\x05state\x12\x18\n" +
@@ -5194,7 +5210,8 @@ const file_work_proto_rawDesc = "" +
 	"\x05ports\x18\x13 \x03(\rR\x05ports\x12*\n" +
 	"\x06sealed\x18\x14 \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12(\n" +
 	"\x10healthy_until_ms\x18\x15 \x01(\x03R\x0ehealthyUntilMs\x12\"\n" +
-	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\"U\n" +
+	"\rout_of_memory\x18\x16 \x01(\bR\voutOfMemory\x12\x1b\n" +
+	"\ttimed_out\x18\x17 \x01(\bR\btimedOut\"U\n" +
 	"\x05State\x12\v\n" +
 	"\aPENDING\x10\x00\x12\n" +
 	"\n" +
@@ -5325,7 +5342,7 @@ const file_work_proto_rawDesc = "" +
 	"\x04FIRE\x10\x06\x12\b\n" +
 	"\x04THAW\x10\n" +
 	"\x12\b\n" +
-	"\x04KILL\x10\v\"\xce\x03\n" +
+	"\x04KILL\x10\v\"\xeb\x03\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -5341,7 +5358,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06sealed\x18\v \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12\x16\n" +
 	"\x06splits\x18\f \x01(\rR\x06splits\x12,\n" +
 	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\"\n" +
-	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\"E\n" +
+	"\rout_of_memory\x18\x0e \x01(\bR\voutOfMemory\x12\x1b\n" +
+	"\ttimed_out\x18\x0f \x01(\bR\btimedOut\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +
