@@ -25,6 +25,8 @@ func (r *room) control() synth.Dir {
 	return synth.Static(k,
 		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", ctl)}},
 		synth.Named{Name: "ps", Node: table(k+"/ps", psColumns, r.ps)},
+		synth.Named{Name: "query", Node: r.query(k + "/query")},
+		synth.Named{Name: "nodes.json", Node: r.nodesJSON(k + "/nodes.json")},
 		synth.Named{Name: "problems", Node: table(k+"/problems", "job problem", r.problems)},
 		synth.Named{Name: "volumes", Node: table(k+"/volumes", volumeColumns, r.volumes)},
 		synth.Named{Name: "volumes.ctl", Node: r.volumesCtl(k + "/volumes.ctl")},
@@ -163,12 +165,7 @@ func (r *room) nodes() func(context.Context) ([]byte, error) {
 		loads, err := r.jobs.Loads(ctx, seen)
 		seen += len(loads)
 		for _, l := range loads {
-			row := []any{l.Node.Name, "up", l.Reserved[work.Slots] + l.Lent[work.Slots]}
-			if !l.Node.Live {
-				row[1] = "down"
-			} else if l.Node.Draining {
-				row[1] = "draining"
-			}
+			row := []any{l.Node.Name, l.Node.State(), l.Reserved[work.Slots] + l.Lent[work.Slots]}
 			for _, res := range []work.Resource{work.CPU, work.Memory} {
 				for _, amount := range [][]int64{l.Node.Capacity, l.Reserved, l.Slack, l.Lent} {
 					row = append(row, res.Format(work.AmountOf(amount)[res]))

@@ -1505,6 +1505,168 @@ func (x *JobsImages) GetNext() uint64 {
 	return 0
 }
 
+// A JobsBatchesRequest selects the jobs that have the ids. Without ids it selects the live jobs, and then those that
+// have ended since a time.
+type JobsBatchesRequest struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *Header                      `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ids           []uint64                     `protobuf:"varint,2,rep,packed,name=ids,proto3" json:"ids,omitempty"` // ascending
+	SinceMs       *int64                       `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3,oneof" json:"since_ms,omitempty"`
+	Uids          []uint32                     `protobuf:"varint,4,rep,packed,name=uids,proto3" json:"uids,omitempty"` // if set, only their jobs
+	Mine          bool                         `protobuf:"varint,5,opt,name=mine,proto3" json:"mine,omitempty"`        // adds the caller to uids
+	Names         []string                     `protobuf:"bytes,6,rep,name=names,proto3" json:"names,omitempty"`       // if set, only jobs that were submitted with one of them
+	From          *JobsBatchesRequest_Position `protobuf:"bytes,7,opt,name=from,proto3" json:"from,omitempty"`
+	FromTask      uint32                       `protobuf:"varint,8,opt,name=from_task,json=fromTask,proto3" json:"from_task,omitempty"` // continues a job; the reply has no summary
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsBatchesRequest) Reset() {
+	*x = JobsBatchesRequest{}
+	mi := &file_job_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsBatchesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsBatchesRequest) ProtoMessage() {}
+
+func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsBatchesRequest.ProtoReflect.Descriptor instead.
+func (*JobsBatchesRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *JobsBatchesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsBatchesRequest) GetIds() []uint64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *JobsBatchesRequest) GetSinceMs() int64 {
+	if x != nil && x.SinceMs != nil {
+		return *x.SinceMs
+	}
+	return 0
+}
+
+func (x *JobsBatchesRequest) GetUids() []uint32 {
+	if x != nil {
+		return x.Uids
+	}
+	return nil
+}
+
+func (x *JobsBatchesRequest) GetMine() bool {
+	if x != nil {
+		return x.Mine
+	}
+	return false
+}
+
+func (x *JobsBatchesRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *JobsBatchesRequest) GetFrom() *JobsBatchesRequest_Position {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *JobsBatchesRequest) GetFromTask() uint32 {
+	if x != nil {
+		return x.FromTask
+	}
+	return 0
+}
+
+type JobsBatches struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Batches       []*JobsBatches_Batch         `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
+	Nodes         map[uint64]string            `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Next          *JobsBatchesRequest_Position `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // missing on the last page
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsBatches) Reset() {
+	*x = JobsBatches{}
+	mi := &file_job_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsBatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsBatches) ProtoMessage() {}
+
+func (x *JobsBatches) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsBatches.ProtoReflect.Descriptor instead.
+func (*JobsBatches) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *JobsBatches) GetBatches() []*JobsBatches_Batch {
+	if x != nil {
+		return x.Batches
+	}
+	return nil
+}
+
+func (x *JobsBatches) GetNodes() map[uint64]string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *JobsBatches) GetNext() *JobsBatchesRequest_Position {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
 type JobsImages_Use struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           string                 `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
@@ -1515,7 +1677,7 @@ type JobsImages_Use struct {
 
 func (x *JobsImages_Use) Reset() {
 	*x = JobsImages_Use{}
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1689,7 @@ func (x *JobsImages_Use) String() string {
 func (*JobsImages_Use) ProtoMessage() {}
 
 func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[30]
+	mi := &file_job_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,6 +1717,143 @@ func (x *JobsImages_Use) GetImage() string {
 		return x.Image
 	}
 	return ""
+}
+
+// A Position is where a page begins.
+type JobsBatchesRequest_Position struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	EndedMs       int64                  `protobuf:"varint,1,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"` // 0 among the live jobs, and with ids
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsBatchesRequest_Position) Reset() {
+	*x = JobsBatchesRequest_Position{}
+	mi := &file_job_service_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsBatchesRequest_Position) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsBatchesRequest_Position) ProtoMessage() {}
+
+func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsBatchesRequest_Position.ProtoReflect.Descriptor instead.
+func (*JobsBatchesRequest_Position) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{28, 0}
+}
+
+func (x *JobsBatchesRequest_Position) GetEndedMs() int64 {
+	if x != nil {
+		return x.EndedMs
+	}
+	return 0
+}
+
+func (x *JobsBatchesRequest_Position) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+type JobsBatches_Batch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           *work.Job              `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
+	Named         bool                   `protobuf:"varint,2,opt,name=named,proto3" json:"named,omitempty"` // it has its name now; otherwise it is in runs/
+	Summary       *work.Sbatch           `protobuf:"bytes,3,opt,name=summary,proto3" json:"summary,omitempty"`
+	Need          []int64                `protobuf:"varint,4,rep,packed,name=need,proto3" json:"need,omitempty"`                  // of a task
+	Tasks         []*work.Task           `protobuf:"bytes,5,rep,name=tasks,proto3" json:"tasks,omitempty"`                        // without those that were never placed, and without reasons and output
+	NextTask      uint32                 `protobuf:"varint,6,opt,name=next_task,json=nextTask,proto3" json:"next_task,omitempty"` // the from_task for the rest, or 0
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsBatches_Batch) Reset() {
+	*x = JobsBatches_Batch{}
+	mi := &file_job_service_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsBatches_Batch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsBatches_Batch) ProtoMessage() {}
+
+func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsBatches_Batch.ProtoReflect.Descriptor instead.
+func (*JobsBatches_Batch) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{29, 0}
+}
+
+func (x *JobsBatches_Batch) GetJob() *work.Job {
+	if x != nil {
+		return x.Job
+	}
+	return nil
+}
+
+func (x *JobsBatches_Batch) GetNamed() bool {
+	if x != nil {
+		return x.Named
+	}
+	return false
+}
+
+func (x *JobsBatches_Batch) GetSummary() *work.Sbatch {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *JobsBatches_Batch) GetNeed() []int64 {
+	if x != nil {
+		return x.Need
+	}
+	return nil
+}
+
+func (x *JobsBatches_Batch) GetTasks() []*work.Task {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
+func (x *JobsBatches_Batch) GetNextTask() uint32 {
+	if x != nil {
+		return x.NextTask
+	}
+	return 0
 }
 
 var File_job_service_proto protoreflect.FileDescriptor
@@ -1663,7 +1962,35 @@ const file_job_service_proto_rawDesc = "" +
 	"\x04next\x18\x04 \x01(\x04R\x04next\x1a-\n" +
 	"\x03Use\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12\x14\n" +
-	"\x05image\x18\x02 \x01(\tR\x05image2\xad\t\n" +
+	"\x05image\x18\x02 \x01(\tR\x05image\"\xc6\x02\n" +
+	"\x12JobsBatchesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03ids\x18\x02 \x03(\x04R\x03ids\x12\x1e\n" +
+	"\bsince_ms\x18\x03 \x01(\x03H\x00R\asinceMs\x88\x01\x01\x12\x12\n" +
+	"\x04uids\x18\x04 \x03(\rR\x04uids\x12\x12\n" +
+	"\x04mine\x18\x05 \x01(\bR\x04mine\x12\x14\n" +
+	"\x05names\x18\x06 \x03(\tR\x05names\x126\n" +
+	"\x04from\x18\a \x01(\v2\".dc.v1.JobsBatchesRequest.PositionR\x04from\x12\x1b\n" +
+	"\tfrom_task\x18\b \x01(\rR\bfromTask\x1a7\n" +
+	"\bPosition\x12\x19\n" +
+	"\bended_ms\x18\x01 \x01(\x03R\aendedMs\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03jobB\v\n" +
+	"\t_since_ms\"\xb2\x03\n" +
+	"\vJobsBatches\x122\n" +
+	"\abatches\x18\x01 \x03(\v2\x18.dc.v1.JobsBatches.BatchR\abatches\x123\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x1d.dc.v1.JobsBatches.NodesEntryR\x05nodes\x126\n" +
+	"\x04next\x18\x03 \x01(\v2\".dc.v1.JobsBatchesRequest.PositionR\x04next\x1a\xc7\x01\n" +
+	"\x05Batch\x12!\n" +
+	"\x03job\x18\x01 \x01(\v2\x0f.dc.work.v1.JobR\x03job\x12\x14\n" +
+	"\x05named\x18\x02 \x01(\bR\x05named\x12,\n" +
+	"\asummary\x18\x03 \x01(\v2\x12.dc.work.v1.SbatchR\asummary\x12\x12\n" +
+	"\x04need\x18\x04 \x03(\x03R\x04need\x12&\n" +
+	"\x05tasks\x18\x05 \x03(\v2\x10.dc.work.v1.TaskR\x05tasks\x12\x1b\n" +
+	"\tnext_task\x18\x06 \x01(\rR\bnextTask\x1a8\n" +
+	"\n" +
+	"NodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xe7\t\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -1687,7 +2014,8 @@ const file_job_service_proto_rawDesc = "" +
 	"\vOpenVolumes\x12\x1d.dc.v1.JobsOpenVolumesRequest\x1a\x12.dc.v1.JobsVolumes\x12/\n" +
 	"\aVolumes\x12\x10.dc.v1.JobsQuery\x1a\x12.dc.v1.JobsVolumes\x12?\n" +
 	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
-	"\x06Images\x12\x18.dc.v1.JobsImagesRequest\x1a\x11.dc.v1.JobsImages2\x7f\n" +
+	"\x06Images\x12\x18.dc.v1.JobsImagesRequest\x1a\x11.dc.v1.JobsImages\x128\n" +
+	"\aBatches\x12\x19.dc.v1.JobsBatchesRequest\x1a\x12.dc.v1.JobsBatches2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -1707,158 +2035,174 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_job_service_proto_goTypes = []any{
-	(*LeasesBeginRequest)(nil),      // 0: dc.v1.LeasesBeginRequest
-	(*LeasesBeginReply)(nil),        // 1: dc.v1.LeasesBeginReply
-	(*LeasesRenewRequest)(nil),      // 2: dc.v1.LeasesRenewRequest
-	(*LeasesRenewReply)(nil),        // 3: dc.v1.LeasesRenewReply
-	(*JobsText)(nil),                // 4: dc.v1.JobsText
-	(*JobsSubmitRequest)(nil),       // 5: dc.v1.JobsSubmitRequest
-	(*JobsControlRequest)(nil),      // 6: dc.v1.JobsControlRequest
-	(*JobsConfigureRequest)(nil),    // 7: dc.v1.JobsConfigureRequest
-	(*JobsQuery)(nil),               // 8: dc.v1.JobsQuery
-	(*JobsList)(nil),                // 9: dc.v1.JobsList
-	(*JobsVersions)(nil),            // 10: dc.v1.JobsVersions
-	(*JobsTasks)(nil),               // 11: dc.v1.JobsTasks
-	(*JobsEvents)(nil),              // 12: dc.v1.JobsEvents
-	(*JobsEndpoints)(nil),           // 13: dc.v1.JobsEndpoints
-	(*JobsLoads)(nil),               // 14: dc.v1.JobsLoads
-	(*JobsRegisterRequest)(nil),     // 15: dc.v1.JobsRegisterRequest
-	(*JobsRegisterReply)(nil),       // 16: dc.v1.JobsRegisterReply
-	(*JobsSyncRequest)(nil),         // 17: dc.v1.JobsSyncRequest
-	(*JobsReportRequest)(nil),       // 18: dc.v1.JobsReportRequest
-	(*AttemptsLookRequest)(nil),     // 19: dc.v1.AttemptsLookRequest
-	(*AttemptsExecRequest)(nil),     // 20: dc.v1.AttemptsExecRequest
-	(*JobsPlacedRequest)(nil),       // 21: dc.v1.JobsPlacedRequest
-	(*JobsPlaced)(nil),              // 22: dc.v1.JobsPlaced
-	(*JobsOpenVolumesRequest)(nil),  // 23: dc.v1.JobsOpenVolumesRequest
-	(*JobsVolumes)(nil),             // 24: dc.v1.JobsVolumes
-	(*JobsRemoveVolumeRequest)(nil), // 25: dc.v1.JobsRemoveVolumeRequest
-	(*JobsImagesRequest)(nil),       // 26: dc.v1.JobsImagesRequest
-	(*JobsImages)(nil),              // 27: dc.v1.JobsImages
-	nil,                             // 28: dc.v1.JobsTasks.NodesEntry
-	nil,                             // 29: dc.v1.JobsEvents.NodesEntry
-	(*JobsImages_Use)(nil),          // 30: dc.v1.JobsImages.Use
-	(*Header)(nil),                  // 31: dc.v1.Header
-	(*work.Attempt)(nil),            // 32: dc.work.v1.Attempt
-	(*work.Control)(nil),            // 33: dc.work.v1.Control
-	(*work.Settings)(nil),           // 34: dc.work.v1.Settings
-	(*work.Job)(nil),                // 35: dc.work.v1.Job
-	(*work.Version)(nil),            // 36: dc.work.v1.Version
-	(*work.Task)(nil),               // 37: dc.work.v1.Task
-	(*work.Events)(nil),             // 38: dc.work.v1.Events
-	(*work.Endpoint)(nil),           // 39: dc.work.v1.Endpoint
-	(*work.Load)(nil),               // 40: dc.work.v1.Load
-	(*work.Node)(nil),               // 41: dc.work.v1.Node
-	(*work.Heartbeat)(nil),          // 42: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),            // 43: dc.work.v1.Outcome
-	(*work.Look)(nil),               // 44: dc.work.v1.Look
-	(*work.Exec)(nil),               // 45: dc.work.v1.Exec
-	(*work.Placed)(nil),             // 46: dc.work.v1.Placed
-	(*work.Owner)(nil),              // 47: dc.work.v1.Owner
-	(*work.Volume)(nil),             // 48: dc.work.v1.Volume
-	(*work.LocalVolume)(nil),        // 49: dc.work.v1.LocalVolume
-	(*work.Orders)(nil),             // 50: dc.work.v1.Orders
-	(*work.Sight)(nil),              // 51: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),         // 52: dc.work.v1.ExecOutput
+	(*LeasesBeginRequest)(nil),          // 0: dc.v1.LeasesBeginRequest
+	(*LeasesBeginReply)(nil),            // 1: dc.v1.LeasesBeginReply
+	(*LeasesRenewRequest)(nil),          // 2: dc.v1.LeasesRenewRequest
+	(*LeasesRenewReply)(nil),            // 3: dc.v1.LeasesRenewReply
+	(*JobsText)(nil),                    // 4: dc.v1.JobsText
+	(*JobsSubmitRequest)(nil),           // 5: dc.v1.JobsSubmitRequest
+	(*JobsControlRequest)(nil),          // 6: dc.v1.JobsControlRequest
+	(*JobsConfigureRequest)(nil),        // 7: dc.v1.JobsConfigureRequest
+	(*JobsQuery)(nil),                   // 8: dc.v1.JobsQuery
+	(*JobsList)(nil),                    // 9: dc.v1.JobsList
+	(*JobsVersions)(nil),                // 10: dc.v1.JobsVersions
+	(*JobsTasks)(nil),                   // 11: dc.v1.JobsTasks
+	(*JobsEvents)(nil),                  // 12: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),               // 13: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),                   // 14: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),         // 15: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),           // 16: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),             // 17: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),           // 18: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),         // 19: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),         // 20: dc.v1.AttemptsExecRequest
+	(*JobsPlacedRequest)(nil),           // 21: dc.v1.JobsPlacedRequest
+	(*JobsPlaced)(nil),                  // 22: dc.v1.JobsPlaced
+	(*JobsOpenVolumesRequest)(nil),      // 23: dc.v1.JobsOpenVolumesRequest
+	(*JobsVolumes)(nil),                 // 24: dc.v1.JobsVolumes
+	(*JobsRemoveVolumeRequest)(nil),     // 25: dc.v1.JobsRemoveVolumeRequest
+	(*JobsImagesRequest)(nil),           // 26: dc.v1.JobsImagesRequest
+	(*JobsImages)(nil),                  // 27: dc.v1.JobsImages
+	(*JobsBatchesRequest)(nil),          // 28: dc.v1.JobsBatchesRequest
+	(*JobsBatches)(nil),                 // 29: dc.v1.JobsBatches
+	nil,                                 // 30: dc.v1.JobsTasks.NodesEntry
+	nil,                                 // 31: dc.v1.JobsEvents.NodesEntry
+	(*JobsImages_Use)(nil),              // 32: dc.v1.JobsImages.Use
+	(*JobsBatchesRequest_Position)(nil), // 33: dc.v1.JobsBatchesRequest.Position
+	(*JobsBatches_Batch)(nil),           // 34: dc.v1.JobsBatches.Batch
+	nil,                                 // 35: dc.v1.JobsBatches.NodesEntry
+	(*Header)(nil),                      // 36: dc.v1.Header
+	(*work.Attempt)(nil),                // 37: dc.work.v1.Attempt
+	(*work.Control)(nil),                // 38: dc.work.v1.Control
+	(*work.Settings)(nil),               // 39: dc.work.v1.Settings
+	(*work.Job)(nil),                    // 40: dc.work.v1.Job
+	(*work.Version)(nil),                // 41: dc.work.v1.Version
+	(*work.Task)(nil),                   // 42: dc.work.v1.Task
+	(*work.Events)(nil),                 // 43: dc.work.v1.Events
+	(*work.Endpoint)(nil),               // 44: dc.work.v1.Endpoint
+	(*work.Load)(nil),                   // 45: dc.work.v1.Load
+	(*work.Node)(nil),                   // 46: dc.work.v1.Node
+	(*work.Heartbeat)(nil),              // 47: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),                // 48: dc.work.v1.Outcome
+	(*work.Look)(nil),                   // 49: dc.work.v1.Look
+	(*work.Exec)(nil),                   // 50: dc.work.v1.Exec
+	(*work.Placed)(nil),                 // 51: dc.work.v1.Placed
+	(*work.Owner)(nil),                  // 52: dc.work.v1.Owner
+	(*work.Volume)(nil),                 // 53: dc.work.v1.Volume
+	(*work.LocalVolume)(nil),            // 54: dc.work.v1.LocalVolume
+	(*work.Sbatch)(nil),                 // 55: dc.work.v1.Sbatch
+	(*work.Orders)(nil),                 // 56: dc.work.v1.Orders
+	(*work.Sight)(nil),                  // 57: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),             // 58: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	31, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	31, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	32, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	31, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	31, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	33, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	31, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	34, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	31, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	35, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	36, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	37, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	28, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	38, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	29, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	39, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	40, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	31, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	41, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	31, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	42, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	31, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	43, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	31, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	44, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	31, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	45, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	31, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	46, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	31, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
-	47, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
-	48, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	49, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
-	31, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	31, // 34: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
-	30, // 35: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
-	5,  // 36: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 37: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 38: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 39: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 40: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 41: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 42: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 43: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 44: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 45: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 46: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 47: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 48: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 49: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 50: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 51: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 52: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 53: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	21, // 54: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	23, // 55: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	8,  // 56: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	25, // 57: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	26, // 58: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
-	19, // 59: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 60: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 61: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 62: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 63: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 64: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 65: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 66: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	34, // 67: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	35, // 68: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 69: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 70: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 71: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 72: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 73: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	35, // 74: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 75: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 76: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 77: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 78: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	50, // 79: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 80: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	22, // 81: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	24, // 82: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	24, // 83: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 84: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	27, // 85: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
-	51, // 86: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	52, // 87: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 88: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 89: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	63, // [63:90] is the sub-list for method output_type
-	36, // [36:63] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	36, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	36, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	37, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	36, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	36, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	38, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	36, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	39, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	36, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	40, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	41, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	42, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	30, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	43, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	31, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	44, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	45, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	36, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	46, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	36, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	47, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	36, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	48, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	36, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	49, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	36, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	50, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	36, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	51, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	36, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	52, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	53, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	54, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	36, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	36, // 34: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
+	32, // 35: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
+	36, // 36: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
+	33, // 37: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
+	34, // 38: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
+	35, // 39: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
+	33, // 40: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
+	40, // 41: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
+	55, // 42: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
+	42, // 43: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
+	5,  // 44: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 45: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 46: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 47: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 48: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 49: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 50: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 51: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 52: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 53: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 54: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 55: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 56: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 57: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 58: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 59: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 60: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 61: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	21, // 62: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	23, // 63: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	8,  // 64: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	25, // 65: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	26, // 66: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
+	28, // 67: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
+	19, // 68: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 69: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 70: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 71: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 72: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 73: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 74: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 75: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	39, // 76: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	40, // 77: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 78: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 79: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 80: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 81: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 82: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	40, // 83: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 84: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 85: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 86: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 87: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	56, // 88: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 89: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	22, // 90: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	24, // 91: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	24, // 92: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 93: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	27, // 94: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
+	29, // 95: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
+	57, // 96: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	58, // 97: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 98: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 99: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	72, // [72:100] is the sub-list for method output_type
+	44, // [44:72] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -1867,13 +2211,14 @@ func file_job_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
+	file_job_service_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

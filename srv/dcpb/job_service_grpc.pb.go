@@ -45,6 +45,7 @@ const (
 	Jobs_Volumes_FullMethodName      = "/dc.v1.Jobs/Volumes"
 	Jobs_RemoveVolume_FullMethodName = "/dc.v1.Jobs/RemoveVolume"
 	Jobs_Images_FullMethodName       = "/dc.v1.Jobs/Images"
+	Jobs_Batches_FullMethodName      = "/dc.v1.Jobs/Batches"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -80,6 +81,8 @@ type JobsClient interface {
 	RemoveVolume(ctx context.Context, in *JobsRemoveVolumeRequest, opts ...grpc.CallOption) (*JobsText, error)
 	// Images is about the caller's store of pulled images.
 	Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error)
+	// Batches gives a page of batch jobs, with their tasks.
+	Batches(ctx context.Context, in *JobsBatchesRequest, opts ...grpc.CallOption) (*JobsBatches, error)
 }
 
 type jobsClient struct {
@@ -320,6 +323,16 @@ func (c *jobsClient) Images(ctx context.Context, in *JobsImagesRequest, opts ...
 	return out, nil
 }
 
+func (c *jobsClient) Batches(ctx context.Context, in *JobsBatchesRequest, opts ...grpc.CallOption) (*JobsBatches, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsBatches)
+	err := c.cc.Invoke(ctx, Jobs_Batches_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -353,6 +366,8 @@ type JobsServer interface {
 	RemoveVolume(context.Context, *JobsRemoveVolumeRequest) (*JobsText, error)
 	// Images is about the caller's store of pulled images.
 	Images(context.Context, *JobsImagesRequest) (*JobsImages, error)
+	// Batches gives a page of batch jobs, with their tasks.
+	Batches(context.Context, *JobsBatchesRequest) (*JobsBatches, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -431,6 +446,9 @@ func (UnimplementedJobsServer) RemoveVolume(context.Context, *JobsRemoveVolumeRe
 }
 func (UnimplementedJobsServer) Images(context.Context, *JobsImagesRequest) (*JobsImages, error) {
 	return nil, status.Error(codes.Unimplemented, "method Images not implemented")
+}
+func (UnimplementedJobsServer) Batches(context.Context, *JobsBatchesRequest) (*JobsBatches, error) {
+	return nil, status.Error(codes.Unimplemented, "method Batches not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -867,6 +885,24 @@ func _Jobs_Images_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Batches_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsBatchesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Batches(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Batches_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Batches(ctx, req.(*JobsBatchesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -965,6 +1001,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Images",
 			Handler:    _Jobs_Images_Handler,
+		},
+		{
+			MethodName: "Batches",
+			Handler:    _Jobs_Batches_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -39,6 +39,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Jobs_Volumes_FullMethodName:      user,
 		dcpb.Jobs_RemoveVolume_FullMethodName: user,
 		dcpb.Jobs_Images_FullMethodName:       user,
+		dcpb.Jobs_Batches_FullMethodName:      user,
 	}
 }
 
