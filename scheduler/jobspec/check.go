@@ -39,6 +39,9 @@ func matching(pattern, what string) func(string) error {
 	}
 }
 
+// IsVariableName tells whether env accepts a name.
+func IsVariableName(name string) bool { return wideEnvForm.MatchString(name) }
+
 // CheckName says why a job or a service cannot have a name.
 func CheckName(name string) error { return checkName(name) }
 

@@ -42,7 +42,9 @@ type command struct {
 }
 
 func commands() map[string]command {
-	return map[string]command{}
+	return map[string]command{
+		"sbatch": {usage: "[OPTION...] [SCRIPT [ARG...]]", run: sbatch},
+	}
 }
 
 // Names lists the commands.
