@@ -43,7 +43,8 @@ type command struct {
 
 func commands() map[string]command {
 	return map[string]command{
-		"sbatch": {usage: "[OPTION...] [SCRIPT [ARG...]]", run: sbatch},
+		"sbatch":  {usage: "[OPTION...] [SCRIPT [ARG...]]", run: sbatch},
+		"scancel": {usage: "[OPTION...] [ID...]", run: scancel},
 	}
 }
 

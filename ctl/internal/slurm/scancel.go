@@ -1,0 +1,149 @@
+package slurm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"missingos/scheduler/jobspec"
+)
+
+// cancelOptions are the options of scancel.
+type cancelOptions struct {
+	query
+	partitions, accounts       []string
+	states                     []state
+	signal                     int
+	batch, full, quiet, chatty bool
+}
+
+func (c *cancelOptions) options(e *Env) []option {
+	return []option{
+		{"user", 'u', "USER", "only this user's jobs", e.setUsers(&c.uids)},
+		{"me", 0, "", "only your jobs", setFlag(&c.mine)},
+		{"name", 'n', "NAME", "only jobs with this name", func(v string) error { c.names = []string{v}; return nil }},
+		{"jobname", 0, "NAME", "", func(v string) error { c.names = []string{v}; return nil }},
+		{"state", 't', "STATE", "only jobs that are PENDING, RUNNING or SUSPENDED", setStates(&c.states)},
+		{"partition", 'p', "NAME", "only jobs in this partition", setList(&c.partitions)},
+		{"account", 'A', "NAME", "only jobs of this account", setList(&c.accounts)},
+		{"signal", 's', "SIGNAL", "send this to the processes of srun, and do not cancel", func(v string) error {
+			var ok bool
+			if c.signal, ok = jobspec.ParseSignal(v); !ok {
+				return fmt.Errorf("unknown job signal: %.60s", v)
+			}
+			return nil
+		}},
+		{"batch", 'b', "", "send it to the script instead", setFlag(&c.batch)},
+		{"full", 'f', "", "send it to both", setFlag(&c.full)},
+		{"quiet", 'Q', "", "", setFlag(&c.quiet)},
+		{"verbose", 'v', "", "report jobs that have ended or do not exist", setFlag(&c.chatty)},
+		{"clusters", 'M', "NAMES", "", ignore},
+		{"ctld", 0, "", "", ignore},
+	}
+}
+
+func scancel(ctx context.Context, e *Env, args []string) error {
+	c := &cancelOptions{}
+	operands, err := e.parse(c.options(e), args, anywhere)
+	for i := 0; i < len(operands) && err == nil; i++ {
+		err = setJobIDs(&c.ids)(operands[i])
+	}
+	switch step := slices.IndexFunc(c.ids, func(id jobID) bool { return id.step != "" }); {
+	case err != nil:
+		return err
+	case step >= 0:
+		return fmt.Errorf("%s: single steps cannot be cancelled; end their srun", c.ids[step].text)
+	case len(c.ids)+len(c.uids)+len(c.names)+len(c.states)+len(c.partitions)+len(c.accounts) == 0 && !c.mine:
+		return errors.New("No job identification provided") //lint:ignore ST1005 Slurm's text
+	}
+	// Without ids and users, only root means other users' jobs too.
+	c.mine = c.mine || len(c.ids)+len(c.uids) == 0 && syscall.Getuid() != 0
+	jobs, err := e.jobs(ctx, c.query)
+	if err != nil {
+		return err
+	}
+	var status exitStatus
+	live := map[string]bool{}
+	for i := 0; i < len(jobs) && ctx.Err() == nil; i++ {
+		j := &jobs[i]
+		for _, id := range j.namedBy {
+			live[id.text] = !j.ended()
+		}
+		if err := e.cancel(ctx, c, j); err != nil {
+			e.report(killError(strconv.FormatUint(j.ID, 10), err))
+			status = 1
+		}
+	}
+	for _, id := range c.ids {
+		if !live[id.text] && c.chatty && !c.quiet {
+			e.report(killError(id.text, errors.New("Invalid job id specified"))) //lint:ignore ST1005 Slurm's text
+		}
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return status
+}
+
+func killError(id string, err error) error {
+	return fmt.Errorf("Kill job error on job id %s: %w", id, err) //lint:ignore ST1005 Slurm's text
+}
+
+// cancel cancels or signals the elements of a job that the options select.
+func (e *Env) cancel(ctx context.Context, c *cancelOptions, j *job) error {
+	if !among(c.partitions, j.partition()) || !among(c.accounts, j.Account) {
+		return nil
+	}
+	live := slices.DeleteFunc(slices.Clone(j.elements), func(el element) bool { return el.state.ended() })
+	chosen := slices.DeleteFunc(slices.Clone(live), func(el element) bool { return !among(c.states, el.state) })
+	verb := "stop"
+	switch {
+	case len(chosen) == 0:
+		return nil
+	case c.signal == int(syscall.SIGKILL):
+		verb = "kill"
+	case c.signal != 0:
+		return e.eachElement(ctx, chosen, func(el *element) error { return e.signal(ctx, c, el) })
+	}
+	if !j.partial && len(chosen) == len(live) {
+		return e.control(j.Dir, verb)
+	}
+	// The last first, so that pending ones do not start in the place of those that are cancelled.
+	slices.Reverse(chosen)
+	return e.eachElement(ctx, chosen, func(el *element) error { return e.control(el.dir(), verb) })
+}
+
+// eachElement calls do for elements until it fails. It passes over those that have ended meanwhile.
+func (e *Env) eachElement(ctx context.Context, elements []element, do func(*element) error) error {
+	for i := 0; i < len(elements) && ctx.Err() == nil; i++ {
+		el := &elements[i]
+		if err := do(el); err != nil {
+			now, _ := e.jobs(ctx, query{ids: []jobID{{number: el.job.ID}}})
+			if len(now) == 0 || int(el.task) >= len(now[0].elements) || !now[0].elements[el.task].state.ended() {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (e *Env) signal(ctx context.Context, c *cancelOptions, el *element) error {
+	if el.state == pending {
+		if el.job.Array != nil {
+			return nil
+		}
+		return errors.New("Job is pending execution") //lint:ignore ST1005 Slurm's text
+	}
+	if !c.batch || c.full {
+		if err := e.signalSteps(ctx, el.job.Dir, el.task, c.signal); err != nil {
+			return err
+		}
+	}
+	if c.batch || c.full {
+		return e.control(el.dir(), "signal "+strconv.Itoa(c.signal))
+	}
+	return nil
+}
