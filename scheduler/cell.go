@@ -26,6 +26,11 @@ type Cell struct {
 	users  map[uint32]*user
 	locals map[work.LocalKey]*work.LocalVolume
 	bands  [leaving + 1]int // tasks, by band
+
+	reservations []*reservation  // the oldest first
+	waiting      map[uint64]*Job // for capacity
+	reviewMs     int64
+	fence        uint64 // the highest of any task
 }
 
 // A Node is a machine and what is on it.
@@ -40,6 +45,7 @@ type Node struct {
 	measured    bool // slack is known
 	bands       []band
 	ports       []uint32
+	holds       []hold
 }
 
 type room struct {
@@ -74,8 +80,10 @@ type Job struct {
 	Held     string // why it may start no task now, if so
 	user     *user
 	turn     turn
-	movers   int // tasks that were told to move and have no other node yet
-	weight   int // what it adds to user.tasks
+	movers   int   // tasks that were told to move and have no other node yet
+	weight   int   // what it adds to user.tasks
+	queuedMs int64 // its place in the queue for reservations
+	lapses   int   // its reservations that have run out since it last started a task
 }
 
 // A Version is a spec that is in use.
@@ -93,6 +101,9 @@ type Version struct {
 type user struct {
 	used, quota work.Amount
 	jobs, tasks int // alive, and desired by those
+
+	reservation    *reservation
+	reserveAfterMs int64
 }
 
 // News is what changes mean to those who wait. Its lists may repeat ids.
@@ -110,7 +121,7 @@ type News struct {
 func NewCell() *Cell {
 	return &Cell{
 		byID: map[uint64]*Node{}, jobs: map[uint64]*Job{}, users: map[uint32]*user{}, labels: newLabels(),
-		locals: map[work.LocalKey]*work.LocalVolume{},
+		locals: map[work.LocalKey]*work.LocalVolume{}, waiting: map[uint64]*Job{},
 	}
 }
 
@@ -317,6 +328,9 @@ func (c *Cell) setTask(j *Job, is *work.Task, news *News) {
 		at := slices.Index(n.Allocations, a)
 		n.Allocations = slices.Delete(n.Allocations, at, at+1)
 		c.count(n, a.Version, was, -1, news)
+		if x := j.user.reservation; x != nil && was.Fence <= x.fence && !is.Active() {
+			x.earlier.Add(-1, a.Version.Need)
+		}
 		note(&news.Jobs, j.Id)
 		note(&news.Roomier, n.Id)
 		note(&news.Users, j.Owner.GetUid())
@@ -325,6 +339,7 @@ func (c *Cell) setTask(j *Job, is *work.Task, news *News) {
 		n, a := c.byID[is.Node], Allocation{j.Versions[is.Version], is.Index}
 		n.Allocations = append(n.Allocations, a)
 		c.count(n, a.Version, is, 1, news)
+		c.fence = max(c.fence, is.Fence)
 	}
 }
 

@@ -21,6 +21,7 @@ type ask struct {
 	perDomain []int
 	prey      *prey
 	claims    map[uint32]*Node
+	bound     reservationSet // those that the next task must respect
 }
 
 func (r *round) prepare(a *ask) {
@@ -30,6 +31,7 @@ func (r *round) prepare(a *ask) {
 	j := a.Job
 	a.eligible, a.avoided = r.eligible(a.Version), map[int]bool{}
 	a.eligible.and(r.awake)
+	a.bound = r.bound(a.Version)
 	a.claims = make(map[uint32]*Node, len(r.claims[j.Id]))
 	for _, x := range r.claims[j.Id] {
 		a.claims[x.Task] = r.byID[x.Node]
@@ -95,8 +97,14 @@ func (r *round) serve(d *demand, most int) {
 	}
 	n := max(0, min(most, len(a.tasks), allowed, d.slots))
 	served := 0
-	if n > 0 && !r.full[a.Class] {
+	if a.bound = r.bound(a.Version); n > 0 && !r.full[fullClass{a.Class, a.bound}] {
 		served = r.place(d, a, a.tasks[:n])
+	}
+	if x := a.Job.reservation(); x != nil && served > 0 {
+		r.met |= x.bit
+	}
+	if served < n {
+		d.wait.awaitReservations(a.bound)
 	}
 	a.tasks, d.slots = a.tasks[n:], d.slots-served
 	if served < n && !slices.Contains(d.wait.Room, a.Version) {
@@ -107,7 +115,7 @@ func (r *round) serve(d *demand, most int) {
 	}
 	noRoom := served < n && !a.Job.Kind.PerNode() && !a.HasLocalVolume()
 	if noRoom && !a.Distinct && !a.Together {
-		r.full[a.Class] = true
+		r.full[fullClass{a.Class, a.bound}] = true
 	}
 	if n == 0 || len(a.tasks) == 0 || noRoom {
 		d.asks = d.asks[1:]
@@ -137,6 +145,9 @@ func (r *round) place(d *demand, a *ask, tasks []uint32) int {
 	p := &work.Placement{Job: a.Job.Id, Seen: a.Job.Version, Version: a.Record.Number}
 	var claims []Claim
 	for _, index := range tasks {
+		if !a.Together {
+			a.bound = r.bound(a.Version) // it depends on the owner's share
+		}
 		n := r.find(a, index)
 		if n == nil && (a.Job.Kind.PerNode() || a.HasLocalVolume()) {
 			continue
@@ -234,7 +245,11 @@ func (c *Cell) fits(a *ask, at int) bool {
 		spare := c.spare(c.nodes[at])
 		return spare.Covers(&a.Need) && c.admits(a, at)
 	}
-	return c.rooms[at].free.Covers(&a.Need) && c.admits(a, at)
+	free := &c.rooms[at].free
+	if !free.Covers(&a.Need) {
+		return false
+	}
+	return (a.bound == 0 || free.Covers(new(a.needOn(c.nodes[at])))) && c.admits(a, at)
 }
 
 // admits is fits but for amounts.

@@ -96,8 +96,8 @@ func (d *damage) compare(o *damage) int {
 
 // obtains tells whether a task would fit on a node without the tasks that are ending, and those below a priority.
 func (r *round) obtains(a *ask, n *Node, below int) bool {
-	most := r.without(n, below)
-	return most.Covers(&a.Need) && a.eligible.has(n.at) && r.admits(a, n.at)
+	most, need := r.without(n, below), a.needOn(n)
+	return most.Covers(&need) && a.eligible.has(n.at) && r.admits(a, n.at)
 }
 
 // damage is nil if room cannot be made.
@@ -116,7 +116,7 @@ func (r *round) damage(a *ask, n *Node, below int) *damage {
 			lower = append(lower, other)
 		}
 	}
-	victims, ok := fewest(lower, free, a.Need)
+	victims, ok := fewest(lower, free, a.needOn(n))
 	if !ok {
 		return nil
 	}

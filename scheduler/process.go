@@ -50,9 +50,10 @@ type round struct {
 	now     int64
 	steps   int
 	taken   []taking
-	evicted map[uint64]bool // by fencing token
-	full    map[string]bool // classes for which no node is left
-	drains  []*demand       // that have been served, but for their tasks on draining nodes
+	evicted map[uint64]bool    // by fencing token
+	full    map[fullClass]bool // for which no node is left
+	met     reservationSet     // reservations whose jobs have been served
+	drains  []*demand          // that have been served, but for their tasks on draining nodes
 	claims  map[uint64][]Claim
 	claimed bitmap
 	packer  packer
@@ -105,7 +106,9 @@ func Process(c *Cell, e Evaluation) Result {
 }
 
 func newRound(c *Cell, nowMs int64) *round {
-	return &round{Cell: c, Result: Result{Plan: &work.Plan{}}, now: nowMs, evicted: map[uint64]bool{}, full: map[string]bool{}}
+	return &round{
+		Cell: c, Result: Result{Plan: &work.Plan{}}, now: nowMs, evicted: map[uint64]bool{}, full: map[fullClass]bool{},
+	}
 }
 
 func (r *round) closed() bool { return r.steps >= dc.MaxPlanSteps }

@@ -20,7 +20,7 @@ const maxCommands = 80
 func anyCommand(t *rapid.T) string {
 	of := func(choices string) string { return rapid.SampledFrom(strings.Split(choices, "|")).Draw(t, "") }
 	job, node := of("a|b|s|t|y|e|c"), of("1|2|3")
-	switch of("run|run|run|ctl|tell|tell|obey|obey|node|other") {
+	switch of("run|run|run|ctl|tell|tell|obey|obey|node|other|wait") {
 	case "run":
 		shape := of("count=1|count=3|count=6") + " " + of("||together|distinct|spread=rack|update.canary=1|update.rollback=false")
 		if job == "y" || job == "e" {
@@ -30,7 +30,7 @@ func anyCommand(t *rapid.T) string {
 			shape += of("| update.surge=1| update.surge=2")
 		}
 		shape += of("||| image=app")
-		kind := map[string]string{"s": "type=service", "t": "type=service", "y": "type=system", "e": "type=each", "c": "schedule=@hourly", "b": of("|after=a|retries=1")}[job]
+		kind := map[string]string{"s": "type=service", "t": "type=service", "y": "type=system", "e": "type=each", "c": "schedule=@hourly", "b": of("|after=a|retries=1|time=5s|time=2h")}[job]
 		return strings.Join([]string{"run", job, kind, shape, of("|cpu=2|cpu=3|memory=2G"), of("|priority=10|priority=90"), of("||ports=p=80|preemptible|constraint=rack==a")}, " ")
 	case "ctl":
 		return "ctl " + job + of(" start| stop| kill| restart| scale 2| scale 5| rollback| promote| pause| thaw| forget|/0 move|/1 stop|/1 restart")
@@ -39,6 +39,8 @@ func anyCommand(t *rapid.T) string {
 	case "node":
 		return strings.ReplaceAll(of("lose N|drain N|node N rack=a images=true|node N rack=b images=true|"+
 			"slack N cpu=2 memory=2G|slack N"), "N", node)
+	case "wait":
+		return of("after 11s|after 11s|after 11m") // for reservations
 	case "other":
 		return of("after 2s|after 11s|after 1h|failover|user 1|user 0|quota cpu=5|quota")
 	}

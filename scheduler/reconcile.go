@@ -29,10 +29,13 @@ func (r *round) hopeless(j *Job) *demand {
 		return nil
 	}
 	v := j.Versions[j.Effective]
-	if allowed, _ := v.allowance(); j.Kind == work.Job_BATCH && len(j.Placed) == 0 && (allowed == 0 || r.full[v.Class]) {
+	allowed, _ := v.allowance()
+	bound := r.bound(v)
+	if j.Kind == work.Job_BATCH && len(j.Placed) == 0 && (allowed == 0 || r.full[fullClass{v.Class, bound}]) {
 		d := &demand{job: j, wait: Wait{Job: j.Id, Quota: allowed == 0}}
 		if allowed > 0 {
 			d.wait.Room = []*Version{v}
+			d.wait.awaitReservations(bound)
 		}
 		return d
 	}

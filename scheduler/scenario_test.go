@@ -120,6 +120,8 @@ func (s *stage) do(command string) {
 		s.Quota(s.uid, amounts(work.Amount{}, w[1:]))
 	case "run":
 		err = s.submit(spec(w[1:]))
+	case "child":
+		err = s.submitChild(w[1], spec(w[2:]))
 	case "pulled", "unpulled":
 		s.endPull(w[1], w[2:])
 	case "images":
@@ -162,6 +164,16 @@ func (s *stage) do(command string) {
 	if err != nil {
 		s.say(err.Error())
 	}
+}
+
+// submitChild submits a spec as a task of the job parent does.
+func (s *stage) submitChild(parent, text string) error {
+	parsed := must(jobspec.Parse([]byte(text)))
+	_, err := s.Do(&command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: &command.JobsSubmit{
+		Name: parsed.Name, Shape: parsed.Shape(), Owner: &work.Owner{Uid: s.uid},
+		Version: &work.Version{Spec: []byte(text), Delegation: &work.Delegation{Parents: []string{parent}}},
+	}}})
+	return err
 }
 
 // local makes the local volumes of a job's tasks where those are, or removes them.

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -43,6 +44,9 @@ func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
 	r.drainAll()
 	r.giveBack(0)
 	lines = append(lines, r.explain(d)...)
+	if x := j.reservation(); x != nil {
+		lines = append(lines, x.describe(nowMs))
+	}
 	for _, index := range d.delayed[:min(len(d.delayed), maxWhyLines)] {
 		t := j.Tasks[index]
 		lines = append(lines, fmt.Sprintf("task %d: runs again in %v; attempt %d: %s", index, time.Duration(t.NotBeforeMs-nowMs)*time.Millisecond, t.Attempt, t.Reason))
@@ -110,6 +114,9 @@ func (r *round) lack(a *ask) string {
 	for res := range work.Resources {
 		say(c.short[res], "short of %s (%s needed, at most %s free)", res, res.Format(a.Need[res]), res.Format(c.most[res]))
 	}
+	for at, x := range r.reservations {
+		say(c.reserved[at], "reserved for %s", x.holderFor(a.Job))
+	}
 	say(c.fit, "with room for %d in all", c.tasks)
 	text := fmt.Sprintf("of %d nodes, %s", len(r.nodes), strings.Join(parts, ", "))
 	switch {
@@ -129,6 +136,7 @@ func (r *round) lack(a *ask) string {
 type census struct {
 	served, port, fit, ending int
 	short                     [work.Resources]int
+	reserved                  [dc.MaxJobReservations]int // by the oldest reservation that is in the way
 	most                      work.Amount
 	tasks                     int64
 }
@@ -139,13 +147,16 @@ func (r *round) census(a *ask, nodes bitmap) (c census) {
 		if a.Preemptible {
 			free = r.spare(n)
 		}
-		switch {
+		switch need := a.needOn(n); {
 		case a.Distinct && a.own[at] > 0, a.Job.Kind.PerNode() && !a.has(uint32(n.Id)):
 			c.served++
 		case !r.admits(a, at):
 			c.port++
-		case free.Covers(&a.Need):
+		case free.Covers(&need):
+			free.Add(-1, n.kept(a.bound))
 			c.fit, c.tasks = c.fit+1, c.tasks+a.times(&free)
+		case free.Covers(&a.Need):
+			c.reserved[bits.TrailingZeros64(uint64(n.holders()&a.bound))]++
 		default:
 			res := work.CPU
 			for free[res] >= a.Need[res] {
@@ -155,7 +166,7 @@ func (r *round) census(a *ask, nodes bitmap) (c census) {
 			if r.bands[leaving] == 0 || a.Preemptible {
 				continue
 			}
-			if soon := r.without(n, 0); soon.Covers(&a.Need) {
+			if soon := r.without(n, 0); soon.Covers(&need) {
 				c.ending++
 			}
 		}

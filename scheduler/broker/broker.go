@@ -108,6 +108,11 @@ func (b *Broker) Plan(nowMs int64) *work.Plan {
 	for len(b.alarms) > 0 && b.alarms[0].ms <= nowMs {
 		b.wake(b.alarms[0].job)
 	}
+	if due := b.Cell.ReviewMs(); due != 0 && due <= nowMs {
+		var news scheduler.News
+		b.Cell.Review(nowMs, &news)
+		b.hear(&news)
+	}
 	if len(b.ready)+len(b.pressed)+len(b.roomier) == 0 {
 		return nil
 	}
@@ -126,10 +131,16 @@ func (b *Broker) Plan(nowMs int64) *work.Plan {
 	for _, id := range result.Held {
 		b.roomier[id] = struct{}{}
 	}
-	if result.Plan.Steps() == 0 {
-		return nil
+	var news scheduler.News
+	b.Cell.Record(result, nowMs, &news)
+	b.hear(&news)
+	switch {
+	case result.Plan.Steps() > 0:
+		return result.Plan
+	case len(news.Roomier) > 0: // a reservation has ended, and no change will tell of that
+		return b.Plan(nowMs)
 	}
-	return result.Plan
+	return nil
 }
 
 // Refused has all that a plan touched evaluated again: some of it did not hold any more.
@@ -147,10 +158,10 @@ func (b *Broker) Refused(p *work.Plan) {
 
 // Next is when Plan is to be called even without news; 0 for never.
 func (b *Broker) Next() (ms int64) {
-	if len(b.alarms) == 0 {
-		return 0
+	if ms = b.Cell.ReviewMs(); len(b.alarms) > 0 {
+		ms = min(cmp.Or(ms, b.alarms[0].ms), b.alarms[0].ms)
 	}
-	return b.alarms[0].ms
+	return ms
 }
 
 func (b *Broker) offerRoom() {

@@ -94,6 +94,10 @@ const (
 	MaxTopicVisibility = 12 * time.Hour
 	MaxTopicRetention  = 100 * 365 * 24 * time.Hour // longer is for ever
 
+	MaxJobReservations = 32               // in the cluster, and one for each user; a set of them has 64 bits
+	MinJobReservation  = 10 * time.Minute // how long one lasts beyond the expected start of its job, at first
+	MaxJobReservation  = 24 * time.Hour
+
 	MaxJobTasks      = 100_000
 	MaxUserJobs      = 10_000    // alive
 	MaxUserTasks     = 5_000_000 // that those desire

@@ -135,6 +135,7 @@ func (s *simulation) loads() (all []*work.Load) {
 func (s *simulation) packing() float64 { return Packing(s.loads()) }
 
 // waiting counts the tasks without a node, and tries each on every node, without the scheduler's help.
+// Reserved capacity does not count for batch tasks.
 func (s *simulation) waiting() (tasks uint32, err error) {
 	loads := s.loads()
 	for id := range uint64(2*len(s.load.Jobs) + probes + 2) {
@@ -145,6 +146,9 @@ func (s *simulation) waiting() (tasks uint32, err error) {
 		v, room := j.Versions[j.Version], uint32(0)
 		for _, l := range loads {
 			free := work.AmountOf(l.Node.Capacity)
+			if v.Kind == work.Job_BATCH {
+				free.Add(-1, s.Cell.Node(l.Node.Id).Kept())
+			}
 			unmet := func(c jobspec.Constraint) bool { return !c.Matches(l.Node.Labels[c.Label]) }
 			for free.Add(-1, work.AmountOf(l.Reserved)); l.Node.Live && free.Covers(&v.Need) && !slices.ContainsFunc(v.Constraints, unmet); free.Add(-1, v.Need) {
 				room++
