@@ -48,7 +48,7 @@ func setStates(p *[]state) func(string) error {
 				}
 			}
 			if len(*p) == before {
-				return fmt.Errorf("Invalid job state specified: %.60s", word) //lint:ignore ST1005 Slurm's text
+				return slurmErrorf("Invalid job state specified: %.60s", word)
 			}
 		}
 		return nil

@@ -59,9 +59,14 @@ func parseJobID(text string) (jobID, error) {
 	return id, nil
 }
 
-func invalidID(text string) error {
-	return fmt.Errorf("Invalid job id: %.60s", text) //lint:ignore ST1005 Slurm's text
-}
+// A slurmError is in Slurm's words, which programs may look for.
+type slurmError string
+
+func (e slurmError) Error() string { return string(e) }
+
+func slurmErrorf(format string, args ...any) error { return slurmError(fmt.Sprintf(format, args...)) }
+
+func invalidID(text string) error { return slurmErrorf("Invalid job id: %.60s", text) }
 
 // setJobIDs adds to a list, so the option can be repeated.
 func setJobIDs(p *[]jobID) func(string) error {

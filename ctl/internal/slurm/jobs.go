@@ -51,8 +51,7 @@ func (j *job) spec() *jobspec.Spec {
 }
 
 // jobs returns what a query selects and the caller may read, in the order of ids. Unknown ids are left out.
-func (e *Env) jobs(ctx context.Context, q query) (jobs []job, _ error) {
-	ids := slices.SortedFunc(slices.Values(q.ids), func(a, b jobID) int { return cmp.Compare(a.number, b.number) })
+func (e *Env) jobs(ctx context.Context, q query) ([]job, error) {
 	found := map[uint64]*work.BatchJob{}
 	for _, request := range q.requests() {
 		text, err := json.Marshal(request)
@@ -67,6 +66,12 @@ func (e *Env) jobs(ctx context.Context, q query) (jobs []job, _ error) {
 			found[b.ID] = b
 		}
 	}
+	return q.pick(found), nil
+}
+
+// pick makes jobs of the answers to a query, with the elements that it names.
+func (q *query) pick(found map[uint64]*work.BatchJob) (jobs []job) {
+	ids := slices.SortedFunc(slices.Values(q.ids), func(a, b jobID) int { return cmp.Compare(a.number, b.number) })
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		j := newJob(found[id])
 		if len(ids) > 0 {
@@ -76,7 +81,7 @@ func (e *Env) jobs(ctx context.Context, q query) (jobs []job, _ error) {
 			jobs = append(jobs, *j)
 		}
 	}
-	return jobs, nil
+	return jobs
 }
 
 // requests splits a query that has many ids.

@@ -45,6 +45,12 @@ func commands() map[string]command {
 	return map[string]command{
 		"sbatch":  {usage: "[OPTION...] [SCRIPT [ARG...]]", run: sbatch},
 		"scancel": {usage: "[OPTION...] [ID...]", run: scancel},
+
+		"squeue":   {usage: "[OPTION...]", run: squeue},
+		"sacct":    {usage: "[OPTION...]", run: sacct},
+		"sinfo":    {usage: "[OPTION...]", run: sinfo},
+		"scontrol": {usage: controlUsage, run: scontrol},
+		"sacctmgr": {usage: "[OPTION...] list user|account|association|cluster [NAME] [format=FIELDS]", run: sacctmgr},
 	}
 }
 

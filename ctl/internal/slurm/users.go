@@ -17,7 +17,7 @@ func (e *Env) setUsers(p *[]uint32) func(string) error {
 		for name := range strings.SplitSeq(list, ",") {
 			uid, ok := e.uidOf(name)
 			if !ok {
-				return fmt.Errorf("Invalid user: %.60s", name) //lint:ignore ST1005 Slurm's text
+				return slurmErrorf("Invalid user: %.60s", name)
 			}
 			*p = append(*p, uid)
 		}
