@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"missingos/ctl/internal/slurm"
+	"missingos/scheduler/driver/session"
 )
 
 // SlurmMain runs one of Slurm's commands if the program was called by its name, and then returns its exit status.
@@ -25,6 +26,13 @@ func SlurmMain(argv []string) (status int, is bool) {
 	return slurm.Main(&slurm.Env{
 		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Environ: os.Environ(),
 		Mount: sync.OnceValues(env.mount), Cause: func(err error) string { return causeOf(env, err) },
+		Terminal: func(ctx context.Context, job string, command []string) (int, error) {
+			err := env.runSession(ctx, job, "0", &session.Start{Command: command}, true)
+			if status, ok := errors.AsType[exitError](err); ok {
+				return int(status), nil
+			}
+			return 0, err
+		},
 	}, filepath.Base(argv[0]), argv[1:]), true
 }
 

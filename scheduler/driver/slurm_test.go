@@ -15,7 +15,8 @@ func withDcctl(t *testing.T, mode os.FileMode) {
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(dir+"/dcctl", []byte("#!/bin/sh\necho ${0##*/} \"$@\"\n"), mode); err != nil {
+	const script = "#!/bin/sh\necho ${0##*/} \"$@\" | tee $DC_SLURM_DIR/called\n"
+	if err := os.WriteFile(dir+"/dcctl", []byte(script), mode); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
@@ -69,8 +70,10 @@ func TestTheSubmittersMountLeadsToTheTree(t *testing.T) {
 }
 
 func TestTheSignalBeforeTheTimeLimit(t *testing.T) {
+	withDcctl(t, 0o755)
 	ways(t, "bare sandbox", func(r *rig) {
-		// The script inherits nothing that would make the signal harmless, so it ends by it whenever it comes.
+		const script = "until [ -s called ]; do sleep 0.1; done; cat called"
+		r.prints(r.begin(r.sbatch("time: 1h\nsbatch.signal: 10@3599", script), 5*patience), "srun --helper signal 10\n")
 		r.ends(r.begin(r.sbatch("time: 1h\nsbatch.signal: B:USR2@3599", "exec sleep 600"), 5*patience),
 			140, shim.Itself, "SIGUSR2")
 	})

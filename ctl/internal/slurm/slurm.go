@@ -29,6 +29,8 @@ type Env struct {
 	Mount func() (string, error)
 	// Cause returns the text that the mount keeps for a failed call, or "".
 	Cause func(error) string
+	// Terminal runs a command in task 0 of a job, on a terminal that is connected to the standard streams.
+	Terminal func(ctx context.Context, job string, command []string) (status int, err error)
 
 	command string
 }
@@ -51,6 +53,7 @@ func commands() map[string]command {
 		"sinfo":    {usage: "[OPTION...]", run: sinfo},
 		"scontrol": {usage: controlUsage, run: scontrol},
 		"sacctmgr": {usage: "[OPTION...] list user|account|association|cluster [NAME] [format=FIELDS]", run: sacctmgr},
+		"srun":     {usage: "[OPTION...] COMMAND [ARG...]", run: srun, ownSignals: true},
 	}
 }
 

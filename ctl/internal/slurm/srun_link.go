@@ -75,7 +75,8 @@ func (e *Env) enterTask(job string, task int, args ...string) (link, error) {
 		return nil, e.explain(err)
 	}
 	l := &sessionLink{
-		e: e, file: f, output: json.NewDecoder(f), window: make(chan struct{}, session.Window), ended: make(chan struct{}),
+		e: e, file: f, output: json.NewDecoder(f),
+		window: make(chan struct{}, session.Window), ended: make(chan struct{}),
 	}
 	if err = json.NewEncoder(f).Encode(&session.Start{Command: helperCommand(args...)}); err == nil {
 		err = l.output.Decode(&session.Output{})
@@ -156,6 +157,8 @@ func (e *Env) runHelper(job string, task int, args ...string) error {
 func (e *Env) signalSteps(ctx context.Context, jobName string, task uint32, signal int) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*dc.OpTimeout)
 	defer cancel()
-	_, err := chans.Await(ctx, 0, func() error { return e.runHelper(jobName, int(task), "signal", strconv.Itoa(signal)) })
+	_, err := chans.Await(ctx, 0, func() error {
+		return e.runHelper(jobName, int(task), "signal", strconv.Itoa(signal))
+	})
 	return err
 }

@@ -1,0 +1,191 @@
+package slurm
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
+	"missingos/srv/dc/retry"
+)
+
+// The script of a job that srun submits waits for the step's exit status, and exits with that. srun sends it through a
+// session, whose helper writes to a FIFO. So the script also learns when srun has died.
+const (
+	awaitScript = "#!/bin/sh\nexec srun " + jobspec.SrunHelper + " await\n"
+	resultFIFO  = "result"
+	// srunTimeout is how long that script waits for srun to appear.
+	srunTimeout = time.Minute
+)
+
+// runAsJob submits a job, and runs the step in it.
+func (e *Env) runAsJob(interrupted context.Context, p *stepPlan) error {
+	if p.terminal && max(p.tasks, p.tasksPerNode) > 1 {
+		return errors.New("--pty is supported only with one task")
+	}
+	r := p.request
+	r.name, r.script, r.command = cmp.Or(r.name, filepath.Base(p.argv[0])), awaitScript, p.argv[0]
+	r.stdin, r.stdout, r.stderr, r.appends, r.noRequeue = "", "", "", false, true
+	var j submitted
+	_, err := chans.Await(interrupted, dc.OpTimeout, func() (err error) {
+		j, err = e.submit(interrupted, &r)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", "Unable to allocate resources", err)
+	}
+	ended, end := context.WithCancelCause(context.WithoutCancel(interrupted))
+	defer end(nil)
+	go func() { end(e.awaitEnd(ended, j)) }()
+	status, err := e.runInNewJob(interrupted, ended, p, j, r.name)
+	if err != nil || interrupted.Err() != nil {
+		bounded, cancel := context.WithTimeout(context.WithoutCancel(interrupted), dc.OpTimeout)
+		defer cancel()
+		_, failed := chans.Await(bounded, 0, func() error { return e.control(j.name, "stop") })
+		if failed != nil {
+			e.warnf("job %d could not be stopped: %v", j.id, failed)
+		}
+	}
+	if errors.Is(err, errJobEnded) {
+		retry.Sleep(ended, dc.OpTimeout)
+		return cmp.Or(context.Cause(ended), err)
+	}
+	return cmp.Or(err, error(exitStatus(status)))
+}
+
+// awaitEnd returns an error that says how a job has ended.
+func (e *Env) awaitEnd(ctx context.Context, j submitted) error {
+	var text []byte
+	if err := e.persist(ctx, j.name+"/wait", func(f *os.File) (err error) {
+		text, err = io.ReadAll(f)
+		return err
+	}); err != nil {
+		return err
+	}
+	return fmt.Errorf("job %d has ended: %s", j.id, strings.ReplaceAll(strings.TrimSpace(string(text)), "\n", "; "))
+}
+
+// runInNewJob waits for a job and runs its only step. ended is cancelled when the job has ended.
+func (e *Env) runInNewJob(interrupted, ended context.Context, p *stepPlan, j submitted, name string) (int, error) {
+	if err := e.awaitAllocation(interrupted, p, j); err != nil {
+		return 0, err
+	}
+	id, login := strconv.FormatUint(j.id, 10), strconv.Itoa(os.Getuid())
+	if u, err := user.LookupId(login); err == nil {
+		login = u.Username
+	}
+	p.names = map[string]string{"j": id, "A": id, "a": "0", "u": login, "x": name}
+	result, err := e.enterTask(j.name, 0, "result")
+	if err != nil {
+		return 0, err
+	}
+	defer result.Close()
+	var status int
+	if p.terminal {
+		mount, _ := e.Mount() // it has been found
+		args := append([]string{"terminal", mount, p.chdir, strings.Join(p.hosts, ",")}, p.argv...)
+		status, err = e.Terminal(interrupted, j.name, helperCommand(args...))
+	} else {
+		status, err = (&step{stepPlan: p, e: e}).run(ended, nodeListVariables(p.hosts))
+	}
+	if err != nil || interrupted.Err() != nil {
+		return status, err
+	}
+	// Once the job has ended, sacct shows its result. If it has ended for another cause, that is worth telling.
+	_, _ = fmt.Fprintln(result, status)
+	retry.Sleep(ended, dc.OpTimeout)
+	own := fmt.Sprintf("exit %d: exit status %[1]d", status)
+	if how := context.Cause(ended); how != nil && status != 0 && !strings.HasSuffix(how.Error(), own) {
+		e.report(how)
+	}
+	return status, nil
+}
+
+// awaitAllocation gives the step all of a job, once that runs.
+func (e *Env) awaitAllocation(interrupted context.Context, p *stepPlan, j submitted) error {
+	var spec *jobspec.Spec
+	err := e.persist(interrupted, j.name+"/spec.yaml", func(f *os.File) error {
+		text, err := io.ReadAll(f)
+		if err == nil {
+			spec, err = jobspec.ParseKept(text, false)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	queued := time.AfterFunc(time.Second, func() { p.inform(e, "job %d queued and waiting for resources", j.id) })
+	hosts, err := e.awaitNodes(interrupted, j.name, spec.Sbatch.Nodes)
+	if told := !queued.Stop(); err != nil {
+		return err
+	} else if told {
+		p.inform(e, "job %d has been allocated resources", j.id)
+	}
+	p.jobShare, p.ranks, p.local = &jobShare{job: j.name, hosts: hosts}, spec.Sbatch.Layout(), -1
+	for node := range hosts {
+		p.used = append(p.used, node)
+	}
+	return nil
+}
+
+// awaitResult is the script of a job that srun has submitted.
+func (e *Env) awaitResult(ctx context.Context) error {
+	waiting, cancel := context.WithTimeout(ctx, srunTimeout)
+	defer cancel()
+	var fifo *os.File
+	_, err := chans.Await(waiting, 0, func() (err error) {
+		fifo, err = e.openFIFO(resultFIFO, os.O_RDONLY)
+		return err
+	})
+	if err == nil {
+		line, _ := bufio.NewReader(fifo).ReadString('\n')
+		if status, err := strconv.Atoi(strings.TrimSpace(line)); err == nil {
+			return exitStatus(status)
+		}
+	}
+	if e.control(e.getenv("DC_JOB"), "stop") == nil {
+		retry.Sleep(ctx, dc.OpTimeout) // until SIGTERM, so that the job counts as cancelled
+	}
+	return errors.New("the srun that submitted this job has gone")
+}
+
+func (e *Env) passResult() error {
+	fifo, err := e.openFIFO(resultFIFO, os.O_WRONLY)
+	if err != nil {
+		return err
+	}
+	defer fifo.Close()
+	_, err = io.Copy(fifo, e.Stdin)
+	return err
+}
+
+// runOnTerminal becomes the command of srun --pty. It is no step, so it can start steps on all cores.
+func (e *Env) runOnTerminal(mount, dir, nodes string, command []string) error {
+	n := &nodeStep{e: e, launch: launch{Mount: mount, Dir: dir, Umask: 0o022, Inherit: true}}
+	env, err := n.enterDir()
+	if err != nil {
+		return err
+	}
+	e.Environ = nil
+	e.setenv(append(env, nodeListVariables(strings.Split(nodes, ","))...)...)
+	program, err := exec.LookPath(command[0])
+	if err == nil || errors.Is(err, exec.ErrDot) {
+		err = unix.Exec(program, command, e.Environ)
+	}
+	e.report(fmt.Errorf("execve(): %s: %v", command[0], startErrno(err)))
+	return exitStatus(startErrno(err))
+}
