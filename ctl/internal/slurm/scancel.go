@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strconv"
 	"syscall"
@@ -89,12 +90,15 @@ func scancel(ctx context.Context, e *Env, args []string) error {
 }
 
 func killError(id string, err error) error {
+	if err, ok := errors.AsType[*fs.PathError](err); ok && err.Op == "open" && errors.Is(err, fs.ErrPermission) {
+		return killError(id, errors.New("Access/permission denied")) //lint:ignore ST1005 Slurm's text
+	}
 	return fmt.Errorf("Kill job error on job id %s: %w", id, err) //lint:ignore ST1005 Slurm's text
 }
 
 // cancel cancels or signals the elements of a job that the options select.
 func (e *Env) cancel(ctx context.Context, c *cancelOptions, j *job) error {
-	if !among(c.partitions, j.partition()) || !among(c.accounts, j.Account) {
+	if !among(c.partitions, j.partition()) || !among(c.accounts, j.account()) {
 		return nil
 	}
 	live := slices.DeleteFunc(slices.Clone(j.elements), func(el element) bool { return el.state.ended() })

@@ -47,7 +47,8 @@ by_runc() {
 }
 
 # Slurm and Nomad may run 60 tasks at once, as the three dcd do on two cores. Slurm is set to schedule without delay.
-by_slurm() { apart slurm; }
+by_slurm() { apart 'slurm slurm_array'; }
+by_slurm_jobs() { apart 'slurm sbatch_jobs'; }
 slurm() {
 	export SLURM_CONF=$PWD/slurm.conf
 	ip address add 192.0.2.1/32 dev lo # it resolves no name on a machine without an address
@@ -75,13 +76,34 @@ slurm() {
 	slurmctld -D &>slurmctld.log &
 	slurmd -D -N one &>slurmd.log &
 	soon sh -c 'sinfo -h -o %t | grep -x idle'
-	timed slurm_array
+	timed "$1"
 	[ "$(squeue -h -r -t COMPLETED | wc -l)" = "$N" ]
 }
 slurm_array() {
 	printf '#!/bin/true\n' | sbatch --array "1-$N" -o /dev/null
-	while [ -n "$(squeue -h)" ]; do sleep 0.25; done
+	await_queue
 }
+sbatch_jobs() {
+	pairwise sbatch -o /dev/null --wrap true -J
+	await_queue
+}
+await_queue() { while [ -n "$(squeue -h)" ]; do sleep 0.25; done; }
+
+# A job of sbatch takes a whole core, so here too the nodes offer 60 of them.
+with_our_sbatch() {
+	dcctl slurm install links
+	export PATH=$PWD/links:$PATH DC_MOUNT=$DC
+	cd "$DC/data"
+	for ctl in "$DC"/nodes/*/ctl; do echo 'label cpu=20' >"$ctl"; done
+	trap 'for ctl in "$DC"/nodes/*/ctl; do echo "label cpu=" >"$ctl"; done' EXIT
+	soon sh -c '[ "$(sinfo -h -o %c)" = 20 ]'
+	local before
+	before=$(sacct -nX -s COMPLETED -S now-1days | wc -l)
+	timed "$1"
+	[ "$(sacct -nX -s COMPLETED -S now-1days | wc -l)" = $((before + N)) ]
+}
+by_dc_sbatch() { with_our_sbatch slurm_array; }
+by_dc_sbatch_jobs() { with_our_sbatch sbatch_jobs; }
 
 by_nomad() { apart nomad_alone; }
 nomad_alone() {
