@@ -203,7 +203,7 @@ func (p *parser) warnOfSlurmsTools() {
 		case strings.HasPrefix(line, "#"):
 		case !srun && strings.HasPrefix(line, "srun "):
 			srun = true
-			p.warn(at{number, 1}, "there is no srun here; run the program directly")
+			p.warn(at{number, 1}, "there is no srun here; run the program directly, or use sbatch")
 		case !submitDir && strings.Contains(line, "SLURM_SUBMIT_DIR"):
 			submitDir = true
 			p.warn(at{number, 1}, "SLURM_SUBMIT_DIR is the task's own empty directory; set --chdir to one in /dc/data")
