@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/work"
@@ -39,6 +40,16 @@ func TestAnOOMKillKeepsReadinessAndUsesItsFieldOnlyAfterTheUpgrade(t *testing.T)
 			t.Fatalf("outcomes: %v", a.outcomes)
 		}
 		if o := a.outcomes[1]; !o.Ready || o.Reason != "note; killed" || o.OutOfMemory != (gate == nil) {
+			t.Errorf("with the gate open (%v): %v", gate == nil, o)
+		}
+	}
+}
+
+func TestATimeoutUsesItsFieldOnlyAfterTheUpgrade(t *testing.T) {
+	for _, gate := range []dc.Gate{nil, func() error { return dc.Unsupported }} {
+		a := &Agent{cfg: Config{Format013: gate}, tasks: map[string]*task{}}
+		a.add(&work.Attempt{Job: 1}, 1).tell(outcome(shim.Exit{Code: 143, Cause: shim.Failed, TimedOut: true}, nil))
+		if o := a.outcomes[0]; o.What != work.Outcome_FAILED || o.TimedOut != (gate == nil) {
 			t.Errorf("with the gate open (%v): %v", gate == nil, o)
 		}
 	}

@@ -85,6 +85,7 @@ func (t *task) tell(o *work.Outcome) {
 	a := t.agent
 	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
 	o.OutOfMemory = chans.Closed(t.outOfMemory()) && a.cfg.Format013.Check() == nil
+	o.TimedOut = o.TimedOut && a.cfg.Format013.Check() == nil
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()
@@ -237,7 +238,6 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	sealed := t.seal(ctx)
 	t.agent.flushFiles(ctx, t.attempt) // first, since a loss changes the exit
 	end := outcome(p.Exit(), sealed)
-	end.TimedOut = end.What == work.Outcome_FAILED && p.Exit().TimedOut && t.agent.cfg.Format013.Check() == nil
 	t.addSplits(end)
 	if job := p.Task(); job != nil {
 		end.Reason = driver.JoinNotes(end.Reason, job.ImageNote)
@@ -254,6 +254,8 @@ func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
 		o.What = work.Outcome_LOST
 	case exit.Cause == shim.Itself && exit.Code == 0:
 		o.What = work.Outcome_SUCCEEDED
+	default:
+		o.TimedOut = exit.TimedOut
 	}
 	return o
 }

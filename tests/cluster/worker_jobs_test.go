@@ -20,7 +20,8 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, asUser, "dc.v1.Jobs", "Submit", "Check", "Plan", "Control", "Configure", "Get", "List", "Runs",
-		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume", "Images")
+		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume", "Images",
+		"Batches")
 	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed", "OpenVolumes")
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
 	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
@@ -98,6 +99,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 		{"a denied spec", w.alice, versions, query(hidden, 1), refused},
 		{"all", w.alice, dcpb.Jobs_List_FullMethodName, nil, succeeds},
 		{"all", w.alice, dcpb.Jobs_Loads_FullMethodName, nil, succeeds},
+		{"all", w.alice, dcpb.Jobs_Batches_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Volumes_FullMethodName, nil, succeeds},
 		{"own", w.alice, dcpb.Jobs_Images_FullMethodName, nil, succeeds},
 		{"no such volume", w.alice, dcpb.Jobs_RemoveVolume_FullMethodName, nil, admitted},
