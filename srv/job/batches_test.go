@@ -16,7 +16,8 @@ import (
 
 func (c *cluster) batches(p dc.Principal, q work.BatchQuery) (all []*work.BatchJob) {
 	c.t.Helper()
-	if err := c.jobs.Batches(c.as(p), q, func(j *work.BatchJob) error { all = append(all, j); return nil }); err != nil {
+	err := c.jobs.Batches(c.as(p), q, func(j *work.BatchJob) error { all = append(all, j); return nil })
+	if err != nil {
 		c.t.Fatal(err)
 	}
 	return all
@@ -123,7 +124,8 @@ func TestBatchesGivesEachJobOnceThoughTheyEndBetweenPages(t *testing.T) {
 			err := c.jobs.Batches(c.as(ada), q, func(j *work.BatchJob) error {
 				if got = append(got, j.ID); len(got) == 1 && q.IDs == nil {
 					for _, id := range ids {
-						if err := c.jobs.Control(c.as(ada), &work.Control{Job: id, Verb: work.Control_STOP}); err != nil {
+						err := c.jobs.Control(c.as(ada), &work.Control{Job: id, Verb: work.Control_STOP})
+						if err != nil {
 							return err
 						}
 					}
@@ -142,7 +144,8 @@ func TestBatchesGivesTheTasksOfALargeArray(t *testing.T) {
 		ada, stopped := login(1000), []uint32{0, dc.MaxPlanSteps - 1, dc.MaxPlanSteps, 3 * dc.MaxPlanSteps}
 		c.mustTry(ada, "big slurm array=0-19999")
 		for _, task := range stopped {
-			if err := c.jobs.Control(c.as(ada), &work.Control{Job: 1, Verb: work.Control_STOP, Task: &task}); err != nil {
+			err := c.jobs.Control(c.as(ada), &work.Control{Job: 1, Verb: work.Control_STOP, Task: &task})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

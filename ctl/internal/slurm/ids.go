@@ -19,7 +19,8 @@ type jobID struct {
 }
 
 var (
-	idForm     = regexp.MustCompile(`^(\d{1,19})(?:_(?:\*|(\d{1,9})|\[([\d,-]+)(?:%\d+)?\]))?(?:\.(\d{1,9}|batch|extern))?$`)
+	idForm = regexp.MustCompile(`^(\d{1,19})(?:_(?:\*|(\d{1,9})|\[([\d,-]+)(?:%\d+)?\]))?` +
+		`(?:\.(\d{1,9}|batch|extern))?$`)
 	idListItem = regexp.MustCompile(`(?:\[[^\]]*\]|[^,\s])+`)
 )
 

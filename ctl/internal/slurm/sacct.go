@@ -20,50 +20,50 @@ const (
 // accountingFields are in alphabetical order, which decides what an abbreviation means. Those of usage are empty,
 // because the records of jobs have none.
 var accountingFields = fields[jobRow]{
-	{0, "Account", "", 10, jobRow.account},
-	{0, "AllocCPUS", "", 10, decimal(jobRow.cores)},
-	{0, "AllocNodes", "", 10, onceStarted(decimal(jobRow.nodeCount), "0")},
-	{0, "AllocTRES", "", 10, onceStarted(jobRow.resources, "")},
-	{0, "AveCPU", "", 10, fixed[jobRow]("")},
-	{0, "AveRSS", "", 10, fixed[jobRow]("")},
-	{0, "AveVMSize", "", 10, fixed[jobRow]("")},
-	{0, "Cluster", "", 10, fixed[jobRow](clusterName)},
-	{0, "Comment", "", 14, ofJob(func(r jobRow) string { return r.job.Comment })},
-	{0, "CPUTime", "", 10, func(r jobRow) string { return longClock(r.coreSeconds()) }},
-	{0, "CPUTimeRAW", "", 10, decimal(jobRow.coreSeconds)},
-	{0, "Elapsed", "", 10, func(r jobRow) string { return longClock(r.elapsed()) }},
-	{0, "ElapsedRaw", "", 10, decimal(jobRow.elapsed)},
-	{0, "End", "", 19, func(r jobRow) string { return formatDate(r.endMs, "Unknown") }},
-	{0, "ExitCode", "", 8, jobRow.accountedExit},
-	{0, "GID", "", 6, ofJob(decimal(jobRow.gid))},
-	{0, "Group", "", 9, ofJob(jobRow.groupName)},
-	{0, "JobID", "", -12, jobRow.shownID},
-	{0, "JobIDRaw", "", -12, jobRow.shownRawID},
-	{0, "JobName", "", 10, func(r jobRow) string { return cmp.Or(strings.TrimPrefix(r.stepSuffix(), "."), r.job.Name) }},
-	{0, "MaxRSS", "", 10, fixed[jobRow]("")},
-	{0, "MaxVMSize", "", 10, fixed[jobRow]("")},
-	{0, "NCPUS", "", 10, decimal(jobRow.cores)},
-	{0, "NNodes", "", 8, decimal(jobRow.nodeCount)},
-	{0, "NodeList", "", 15, onceStarted(jobRow.nodeList, "None assigned")},
-	{0, "NTasks", "", 8, jobRow.stepTasks},
-	{0, "Partition", "", 10, ofJob(jobRow.partition)},
-	{0, "QOS", "", 10, ofJob(fixed[jobRow](onlyQOS))},
-	{0, "Reason", "", 22, ofJob(jobRow.pendingReason)},
-	{0, "ReqCPUS", "", 8, decimal(jobRow.cores)},
-	{0, "ReqMem", "", 10, ofJob(jobRow.memory)},
-	{0, "ReqNodes", "", 8, decimal(jobRow.nodeCount)},
-	{0, "ReqTRES", "", 10, ofJob(jobRow.resources)},
-	{0, "Start", "", 19, jobRow.accountedStart},
-	{0, "State", "", 10, func(r jobRow) string { return string(r.accountedState()) }},
-	{0, "Submit", "", 19, jobRow.submitted},
-	{0, "SystemCPU", "", 10, fixed[jobRow]("")},
-	{0, "Timelimit", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), longClock) })},
-	{0, "TimelimitRaw", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), inMinutes) })},
-	{0, "TotalCPU", "", 10, fixed[jobRow]("")},
-	{0, "UID", "", 6, ofJob(decimal(jobRow.uid))},
-	{0, "User", "", 9, ofJob(jobRow.userName)},
-	{0, "UserCPU", "", 10, fixed[jobRow]("")},
-	{0, "WorkDir", "", 20, ofJob(jobRow.workdir)},
+	{"", "Account", "", 10, jobRow.account},
+	{"", "AllocCPUS", "", 10, decimal(jobRow.cores)},
+	{"", "AllocNodes", "", 10, onceStarted(decimal(jobRow.nodeCount), "0")},
+	{"", "AllocTRES", "", 10, onceStarted(jobRow.resources, "")},
+	{"", "AveCPU", "", 10, fixed[jobRow]("")},
+	{"", "AveRSS", "", 10, fixed[jobRow]("")},
+	{"", "AveVMSize", "", 10, fixed[jobRow]("")},
+	{"", "Cluster", "", 10, fixed[jobRow](clusterName)},
+	{"", "Comment", "", 14, ofJob(func(r jobRow) string { return r.job.Comment })},
+	{"", "CPUTime", "", 10, func(r jobRow) string { return longClock(r.coreSeconds()) }},
+	{"", "CPUTimeRAW", "", 10, decimal(jobRow.coreSeconds)},
+	{"", "Elapsed", "", 10, func(r jobRow) string { return longClock(r.elapsed()) }},
+	{"", "ElapsedRaw", "", 10, decimal(jobRow.elapsed)},
+	{"", "End", "", 19, func(r jobRow) string { return formatDate(r.endMs, "Unknown") }},
+	{"", "ExitCode", "", 8, jobRow.accountedExit},
+	{"", "GID", "", 6, ofJob(decimal(jobRow.gid))},
+	{"", "Group", "", 9, ofJob(jobRow.groupName)},
+	{"", "JobID", "", -12, jobRow.shownID},
+	{"", "JobIDRaw", "", -12, jobRow.shownRawID},
+	{"", "JobName", "", 10, jobRow.accountedName},
+	{"", "MaxRSS", "", 10, fixed[jobRow]("")},
+	{"", "MaxVMSize", "", 10, fixed[jobRow]("")},
+	{"", "NCPUS", "", 10, decimal(jobRow.cores)},
+	{"", "NNodes", "", 8, decimal(jobRow.nodeCount)},
+	{"", "NodeList", "", 15, onceStarted(jobRow.nodeList, "None assigned")},
+	{"", "NTasks", "", 8, jobRow.stepTasks},
+	{"", "Partition", "", 10, ofJob(jobRow.partition)},
+	{"", "QOS", "", 10, ofJob(fixed[jobRow](onlyQOS))},
+	{"", "Reason", "", 22, ofJob(jobRow.pendingReason)},
+	{"", "ReqCPUS", "", 8, decimal(jobRow.cores)},
+	{"", "ReqMem", "", 10, ofJob(jobRow.memory)},
+	{"", "ReqNodes", "", 8, decimal(jobRow.nodeCount)},
+	{"", "ReqTRES", "", 10, ofJob(jobRow.resources)},
+	{"", "Start", "", 19, jobRow.accountedStart},
+	{"", "State", "", 10, func(r jobRow) string { return string(r.accountedState()) }},
+	{"", "Submit", "", 19, jobRow.submitted},
+	{"", "SystemCPU", "", 10, fixed[jobRow]("")},
+	{"", "Timelimit", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), longClock) })},
+	{"", "TimelimitRaw", "", 10, ofJob(func(r jobRow) string { return r.limited(r.limit(), inMinutes) })},
+	{"", "TotalCPU", "", 10, fixed[jobRow]("")},
+	{"", "UID", "", 6, ofJob(decimal(jobRow.uid))},
+	{"", "User", "", 9, ofJob(jobRow.userName)},
+	{"", "UserCPU", "", 10, fixed[jobRow]("")},
+	{"", "WorkDir", "", 20, ofJob(jobRow.workdir)},
 }
 
 // ofJob leaves a field empty in the row of a step.
@@ -88,6 +88,13 @@ func onceStarted(text func(jobRow) string, before string) func(jobRow) string {
 func inMinutes(seconds int64) string { return fmt.Sprint((seconds + 59) / 60) }
 
 func (r jobRow) coreSeconds() int64 { return r.cores() * r.elapsed() }
+
+func (r jobRow) accountedName() string {
+	if r.batch {
+		return "batch"
+	}
+	return r.job.Name
+}
 
 func (r jobRow) stepTasks() string {
 	if r.batch {
@@ -250,6 +257,7 @@ func (c *accountingCall) inWindow(el *element) bool {
 
 func (c *accountingCall) print(out io.Writer, v *viewer, jobs []job) error {
 	var rows []jobRow
+	keep := func(el *element) bool { return c.inWindow(el) && c.passes(el) }
 	for i := range jobs {
 		// An id with a step names only that.
 		wants := func(r jobRow, step string) bool {
@@ -257,7 +265,7 @@ func (c *accountingCall) print(out io.Writer, v *viewer, jobs []job) error {
 				return (id.step == "" || id.step == step) && id.selects(r.element)
 			})
 		}
-		for _, r := range v.rows(jobs[i:i+1], !c.unfolded, func(el *element) bool { return c.inWindow(el) && c.passes(el) }) {
+		for _, r := range v.rows(jobs[i:i+1], !c.unfolded, keep) {
 			if wants(r, "") {
 				rows = append(rows, r)
 			}

@@ -15,12 +15,12 @@ import (
 type association struct{ user, account string }
 
 var associationFields = fields[association]{
-	{0, "Account", "", 10, func(a association) string { return a.account }},
-	{0, "Cluster", "", 10, fixed[association](clusterName)},
-	{0, "DefaultAccount", "Def Acct", 10, fixed[association](defaultAccount)},
-	{0, "Partition", "", 10, fixed[association]("")},
-	{0, "QOS", "", 20, fixed[association](onlyQOS)},
-	{0, "User", "", 10, func(a association) string { return a.user }},
+	{"", "Account", "", 10, func(a association) string { return a.account }},
+	{"", "Cluster", "", 10, fixed[association](clusterName)},
+	{"", "DefaultAccount", "Def Acct", 10, fixed[association](defaultAccount)},
+	{"", "Partition", "", 10, fixed[association]("")},
+	{"", "QOS", "", 20, fixed[association](onlyQOS)},
+	{"", "User", "", 10, func(a association) string { return a.user }},
 }
 
 // A managerCall is a command line of sacctmgr.
@@ -47,7 +47,7 @@ func sacctmgr(ctx context.Context, e *Env, args []string) error {
 
 func (c *managerCall) list(ctx context.Context, words []string) error {
 	// An entity says which words are its names, its default format, and which part of an association makes a row.
-	entity := func(names *[]string, format string, part func(association) association) func(context.Context, []string) error {
+	entity := func(names *[]string, format string, part func(association) association) action {
 		return func(ctx context.Context, conditions []string) error {
 			if err := c.readConditions(conditions, names); err != nil {
 				return err

@@ -30,8 +30,11 @@ type controlCall struct {
 type keyword struct {
 	name  string
 	least int
-	run   func(ctx context.Context, args []string) error
+	run   action
 }
+
+// An action takes the words after its keyword.
+type action func(ctx context.Context, args []string) error
 
 func scontrol(ctx context.Context, e *Env, args []string) error {
 	c := &controlCall{Env: e}
@@ -95,7 +98,7 @@ func (c *controlCall) showHostNames(_ context.Context, args []string) error {
 	return err
 }
 
-func (c *controlCall) showHostList(fold func([]string) string) func(context.Context, []string) error {
+func (c *controlCall) showHostList(fold func([]string) string) action {
 	return func(_ context.Context, args []string) error {
 		names, err := expandHosts(strings.Join(args, ""))
 		if err == nil {

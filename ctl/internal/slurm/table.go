@@ -14,11 +14,11 @@ import (
 )
 
 // This file has the formatter of squeue, sacct, sinfo and sacctmgr. A command has a list of fields for its rows, of the
-// type R. A format chooses columns from them in one of three notations, and a table prints those in one of three styles.
+// type R. A format chooses columns from them in one of three notations, and a table prints those in some style.
 
 // A field is something that can be shown of a row.
 type field[R any] struct {
-	letter byte   // after % in a format; 0 if it has none
+	letter string // as in a format, such as %j; "" if it has none
 	names  string // with spaces between them
 	header string // if it is not the first name
 	width  int    // the default in sacct and sacctmgr; negative to align it left
@@ -32,7 +32,7 @@ func (f *field[R]) title() string {
 
 // in tells whether f, which may be nil, has one of the letters.
 func (f *field[R]) in(letters string) bool {
-	return f != nil && strings.IndexByte(letters, f.letter) >= 0
+	return f != nil && strings.ContainsAny(f.letter, letters)
 }
 
 type fields[R any] []field[R]
@@ -46,7 +46,7 @@ func (all fields[R]) find(matches func(field[R]) bool) *field[R] {
 }
 
 func (all fields[R]) lettered(letter string) *field[R] {
-	return all.find(func(f field[R]) bool { return f.letter != 0 && string(f.letter) == letter })
+	return all.find(func(f field[R]) bool { return f.letter == "%"+letter })
 }
 
 func (all fields[R]) named(word string, matches func(word, name string) bool) *field[R] {
@@ -64,10 +64,7 @@ func abbreviates(word, name string) bool {
 func (all fields[R]) helpOption(e *Env, short byte) option {
 	return option{"helpformat", short, "", "list the fields of a format", func(string) error {
 		for _, f := range all {
-			if f.letter != 0 {
-				fmt.Fprintf(e.Stdout, "%%%c ", f.letter)
-			}
-			fmt.Fprintln(e.Stdout, f.names)
+			fmt.Fprintln(e.Stdout, strings.TrimSpace(f.names+" "+f.letter))
 		}
 		return exitStatus(0)
 	}}
@@ -267,7 +264,7 @@ func printable(text string) string {
 }
 
 // sortOrder reads the value of squeue -S, such as "P,-t". Fields are compared as text, unless they are in numeric.
-func (all fields[R]) sortOrder(list string, numeric map[byte]func(R) int64) (func(a, b R) int, error) {
+func (all fields[R]) sortOrder(list string, numeric map[string]func(R) int64) (func(a, b R) int, error) {
 	var keys []func(a, b R) int
 	for item := range strings.SplitSeq(list, ",") {
 		f, sign := all.lettered(strings.TrimLeft(item, "+-")), 1

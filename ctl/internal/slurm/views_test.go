@@ -23,7 +23,9 @@ func runningTask(task uint32, node string, seconds int64) work.BatchTask {
 }
 
 func endedTask(task uint32, state string, exit int32) work.BatchTask {
-	return work.BatchTask{Task: task, State: state, Attempt: 1, Node: "n1", PlacedMs: ago(15), EndedMs: ago(11), Exit: &exit}
+	return work.BatchTask{
+		Task: task, State: state, Attempt: 1, Node: "n1", PlacedMs: ago(15), EndedMs: ago(11), Exit: &exit,
+	}
 }
 
 func batchOf(id uint64, name, phase string, tasks ...work.BatchTask) *work.BatchJob {
@@ -77,7 +79,8 @@ func viewNodes() []node {
 	}
 	nodes := []node{
 		sized("g1", work.NodeDraining, 4, 2000, 0), sized("n1", work.NodeUp, 4, 2000, 4),
-		sized("n2", work.NodeUp, 4, 2000, 2), sized("n3", work.NodeUp, 8, 4000, 1), sized("n4", work.NodeDown, 4, 2000, 0),
+		sized("n2", work.NodeUp, 4, 2000, 2), sized("n3", work.NodeUp, 8, 4000, 1),
+		sized("n4", work.NodeDown, 4, 2000, 0),
 	}
 	nodes[0].labels = map[string]string{"partition": "verylongpartition"}
 	return nodes
@@ -169,7 +172,11 @@ func TestStates(t *testing.T) {
 		{"running", []work.BatchTask{endedTask(0, "succeeded", 0), second}, "COMPLETING None 0:0"},
 		{"running", []work.BatchTask{endedTask(0, "pending", 143), with(second, ending)}, "COMPLETING None 0:0"},
 		{"stopped", []work.BatchTask{endedTask(0, "succeeded", 0), endedTask(1, "stopped", 143)}, "COMPLETED None 0:0"},
-		{"failed", []work.BatchTask{endedTask(0, "failed", 3), endedTask(1, "failed", 4)}, "FAILED NonZeroExitCode 3:0"},
+		{
+			"failed",
+			[]work.BatchTask{endedTask(0, "failed", 3), endedTask(1, "failed", 4)},
+			"FAILED NonZeroExitCode 3:0",
+		},
 		{
 			"failed",
 			[]work.BatchTask{endedTask(0, "stopped", 143), with(endedTask(1, "failed", -1), lost)},
@@ -178,8 +185,9 @@ func TestStates(t *testing.T) {
 	} {
 		j := newJob(batchOf(1, "a", test.phase, test.tasks...))
 		r := jobRow{element: &j.elements[0]}
-		if got := strings.Join([]string{string(r.state), r.why(), r.exitCode()}, " "); got != test.want || len(j.elements) != 1 {
-			t.Errorf("%s %+v: got %d elements and %q, want one and %q", test.phase, test.tasks, len(j.elements), got, test.want)
+		got := strings.Join([]string{string(r.state), r.why(), r.exitCode()}, " ")
+		if got != test.want || len(j.elements) != 1 {
+			t.Errorf("%s %+v: got %q of %d elements, want %q", test.phase, test.tasks, got, len(j.elements), test.want)
 		}
 	}
 }
@@ -229,7 +237,8 @@ func TestTimes(t *testing.T) {
 			t.Errorf("%q: got %v, %v; want %q", text, at, err, want)
 		}
 	}
-	for seconds, want := range map[int64]string{0: "0:00", 61: "1:01", 600: "10:00", 3600: "1:00:00", 86400: "1-00:00:00"} {
+	clocks := map[int64]string{0: "0:00", 61: "1:01", 600: "10:00", 3600: "1:00:00", 86400: "1-00:00:00"}
+	for seconds, want := range clocks {
 		if got := shortClock(seconds); got != want {
 			t.Errorf("%d s: got %s, want %s", seconds, got, want)
 		}
@@ -248,7 +257,8 @@ func FuzzJobIDs(f *testing.F) {
 	f.Fuzz(func(t *testing.T, list string) {
 		ids, _ := parseJobIDs(list)
 		for _, id := range ids {
-			if again, err := parseJobID(id.text); err != nil || again.number != id.number || !slices.IsSorted(id.indexes) {
+			again, err := parseJobID(id.text)
+			if err != nil || again.number != id.number || !slices.IsSorted(id.indexes) {
 				t.Errorf("%q gives %+v, and then %+v, %v", list, id, again, err)
 			}
 		}
