@@ -17,7 +17,9 @@ type option struct {
 	set   func(value string) error
 }
 
-func (o *option) needsValue() bool { return o.value != "" && o.value[0] != '[' }
+func (o *option) needsValue() bool {
+	return o.value != "" && (o.value[0] != '[' || strings.IndexByte(o.value, ']') < len(o.value)-1)
+}
 
 func setFlag(p *bool) func(string) error { return func(string) error { *p = true; return nil } }
 

@@ -68,6 +68,7 @@ func TestOptionsBecomeResources(t *testing.T) {
 		"--gres=gpu:1,fpga:1":         "the only resource is gpu",
 		"--me=1":                      "ambiguous",
 		"-C a|b":                      "only names of labels",
+		"--signal B:USR2@30 -n2":      "[2] 2 cores, 512M unlimited, 0 GPUs",
 		"--signal=NOSUCH@5":           "is not [B:]SIGNAL",
 	} {
 		s, err := specOf(t, batchEnv("#!/bin/sh\n"), strings.Fields(options)...)
