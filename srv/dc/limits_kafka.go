@@ -1,0 +1,17 @@
+package dc
+
+import "time"
+
+// Limits of the listener for Kafka's protocol, on each node.
+const (
+	MaxKafkaConnections   = 10_000
+	MaxKafkaProduceBytes  = 16 * MiB
+	MaxKafkaRequestBytes  = MiB       // of any other request
+	MaxKafkaLoginBytes    = 8 * KiB   // of a request of a caller who is not known yet
+	MaxKafkaRequestMemory = 256 * MiB // of all larger requests together; further ones wait
+	MaxKafkaPartitions    = 16_384    // topics and partitions in one request to produce
+
+	KafkaLoginTimeout    = 10 * time.Second
+	KafkaTransferTimeout = 30 * time.Second // for a request that has begun to arrive, and for its response
+	KafkaIdleTimeout     = 10 * time.Minute
+)

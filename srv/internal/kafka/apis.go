@@ -1,0 +1,60 @@
+package kafka
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// An api is a kind of request. All its versions from 0 on are advertised, because librdkafka infers features from the
+// old ones.
+type api struct {
+	newest int16
+	handle func(*conn, context.Context, kmsg.Request) kmsg.Response
+	open   bool          // it needs no login, and its context has no principal
+	waits  time.Duration // how much longer than other requests it may take
+}
+
+func handler[R kmsg.Request](
+	h func(*conn, context.Context, R) kmsg.Response,
+) func(*conn, context.Context, kmsg.Request) kmsg.Response {
+	return func(c *conn, ctx context.Context, r kmsg.Request) kmsg.Response { return h(c, ctx, r.(R)) }
+}
+
+func apis() map[kmsg.Key]api {
+	return map[kmsg.Key]api{
+		kmsg.ApiVersions:      {newest: 3, handle: handler((*conn).apiVersions), open: true},
+		kmsg.SASLHandshake:    {newest: 1, handle: handler((*conn).saslHandshake), open: true},
+		kmsg.SASLAuthenticate: {newest: 2, handle: handler((*conn).saslAuthenticate), open: true},
+
+		// Topics.
+
+		// Messages. Produce must stay below version 9: see countPartitions.
+
+		// Consumer groups.
+	}
+}
+
+func (c *conn) apiVersions(context.Context, *kmsg.ApiVersionsRequest) kmsg.Response {
+	return c.supported()
+}
+
+func (c *conn) supported() *kmsg.ApiVersionsResponse {
+	response := kmsg.NewPtrApiVersionsResponse()
+	for _, key := range slices.Sorted(maps.Keys(c.apis)) {
+		response.ApiKeys = append(response.ApiKeys,
+			kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MaxVersion: c.apis[key].newest})
+	}
+	return response
+}
+
+// refuseAPIVersions answers a newer ApiVersions in version 0, so that the client can ask again (KIP-511).
+func (c *conn) refuseAPIVersions() kmsg.Response {
+	response := c.supported()
+	response.ErrorCode = kerr.UnsupportedVersion.Code
+	return response
+}

@@ -1,0 +1,82 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/semaphore"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
+)
+
+// Config is what a [Server] needs of its node.
+type Config struct {
+	Node    dc.NodeID
+	Cluster string
+	Log     *slog.Logger
+	Client  *client.Client
+	Topics  *client.Topics
+
+	// Login returns the caller with that password, and Anonymous the one who has given none. Both fail with dc.Denied.
+	Login     func(ctx context.Context, user, password string) (Caller, error)
+	Anonymous func(ctx context.Context) (Caller, error)
+	// Brokers returns the nodes that listen and are not known to be down.
+	Brokers func(ctx context.Context) ([]Broker, error)
+}
+
+// A Caller returns the present rights of whoever is at the other end of a connection. It fails once those have ended.
+type Caller func(context.Context) (dc.Principal, error)
+
+// A Broker is where a node listens.
+type Broker struct {
+	Node dc.NodeID
+	Host string
+	Port int
+}
+
+// A Server is one node's broker.
+type Server struct {
+	cfg    Config
+	apis   map[kmsg.Key]api
+	memory *semaphore.Weighted // of requests
+}
+
+// New makes a server, which costs nothing until it serves.
+func New(cfg Config) *Server {
+	return &Server{cfg: cfg, apis: apis(), memory: semaphore.NewWeighted(dc.MaxKafkaRequestMemory)}
+}
+
+// acceptDelay is the pause after a failure to accept, as when the daemon has no descriptor left.
+const acceptDelay = 100 * time.Millisecond
+
+// Serve handles the connections of l until ctx ends. It closes l and them before it returns.
+func (s *Server) Serve(ctx context.Context, l net.Listener) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	running.Go(func() { <-ctx.Done(); _ = l.Close() })
+	slots := semaphore.NewWeighted(dc.MaxKafkaConnections)
+	for {
+		nc, err := l.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed), err != nil && !retry.Sleep(ctx, acceptDelay):
+			return
+		case err != nil:
+		case !slots.TryAcquire(1):
+			_ = nc.Close()
+		default:
+			running.Go(func() {
+				defer slots.Release(1)
+				s.serveConn(ctx, nc)
+			})
+		}
+	}
+}
