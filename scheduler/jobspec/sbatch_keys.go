@@ -56,7 +56,7 @@ func (b *Sbatch) keys() []key {
 		{"sbatch.requeue", negated(&b.NoRequeue), "a task that is lost or evicted runs again"},
 		{"sbatch.singleton", boolean(&b.Singleton), "run after the owner's live jobs with the same sbatch.name"},
 		{"sbatch.signal", scalar(textForm, &b.Signal, parseWarning, Warning.String), "[B:]SIGNAL[@SECONDS] before time"},
-		{"sbatch.mount", text(&b.Mount, checkAbsolute), "another path at which tasks find /dc"},
+		{"sbatch.mount", text(&b.Mount, checkTarget), "another path at which tasks find /dc"},
 	}
 }
 

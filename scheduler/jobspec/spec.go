@@ -204,6 +204,9 @@ func (s *Spec) Shape() *work.Shape {
 	shape.Surge = uint32(s.Update.Surge)
 	if s.FromSbatch() {
 		shape.Sbatch = s.Summary()
+		if s.Indexes != nil { // every command about the job decodes its shape
+			shape.Sbatch.Indexes, shape.Sbatch.Step = nil, 0
+		}
 	}
 	if s.MapReduce.Enabled {
 		shape.Stages = &work.Stages{Reducers: uint32(s.MapReduce.Reducers)}

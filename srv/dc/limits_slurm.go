@@ -1,4 +1,4 @@
 package dc
 
 // MaxJobDependencies is how many live jobs of its name a singleton of sbatch can wait for.
-const MaxJobDependencies = 1000
+const MaxJobDependencies = 256

@@ -128,7 +128,7 @@ func (p *batchPage) examine(j *work.Job) {
 // summary returns what the caller may know of a job's spec.
 func (p *batchPage) summary(j *work.Job, shape *work.Shape) *work.Sbatch {
 	s := shape.GetSbatch()
-	if s == nil {
+	if s.GetStep() == 0 { // there is none, or it lacks the indexes
 		v := job.Spec(p.rd, j.Id, j.Version)
 		p.cost += len(v.GetSpec())
 		spec, err := jobspec.ParseKept(v.GetSpec(), v.GetSbatch())

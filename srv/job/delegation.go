@@ -57,13 +57,18 @@ func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string,
 	if err := t.cfg.refreshRules(ctx, p); err != nil {
 		return by, nil, err
 	}
-	file := tree
+	var files []string
 	if name != "" {
-		file = pathOf(name, "spec")
+		files = append(files, pathOf(name, "spec"))
 	}
-	for _, verb := range []dc.Verb{dc.VerbWrite, dc.VerbExec} {
-		if err := t.cfg.Auth.Authorize(by.Principal, verb, file); err != nil {
-			return by, nil, err
+	if name == "" || spec.FromSbatch() { // the state machine chooses the name
+		files = append(files, tree)
+	}
+	for _, file := range files {
+		for _, verb := range []dc.Verb{dc.VerbWrite, dc.VerbExec} {
+			if err := t.cfg.Auth.Authorize(by.Principal, verb, file); err != nil {
+				return by, nil, err
+			}
 		}
 	}
 	if err := t.cfg.checkSpec(ctx, by, name, spec); err != nil {

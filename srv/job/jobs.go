@@ -48,6 +48,9 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if r.Name != "" && spec.Name != "" && spec.Name != r.Name && !accepted.SharedName {
 		return nil, dc.Errorf(dc.Invalid, op, r.Name, "the spec names another job, %s; write it to /dc/jobs/new", spec.Name)
 	}
+	if r.Name != "" && spec.FromSbatch() {
+		return nil, dc.Errorf(dc.Invalid, op, r.Name, "a spec of sbatch always makes a new job; write it to /dc/jobs/new")
+	}
 	name := cmp.Or(r.Name, spec.Name)
 	by, delegation, err := t.admitSubmission(ctx, p, name, spec)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
 )
 
 // cancelOptions are the options of scancel.
@@ -103,16 +104,16 @@ func (e *Env) cancel(ctx context.Context, c *cancelOptions, j *job) error {
 	}
 	live := slices.DeleteFunc(slices.Clone(j.elements), func(el element) bool { return el.state.ended() })
 	chosen := slices.DeleteFunc(slices.Clone(live), func(el element) bool { return !among(c.states, el.state) })
-	verb := "stop"
+	verb, whole := "stop", !j.partial && len(chosen) == len(live)
 	switch {
 	case len(chosen) == 0:
 		return nil
 	case c.signal == int(syscall.SIGKILL):
 		verb = "kill"
 	case c.signal != 0:
-		return e.eachElement(ctx, chosen, func(el *element) error { return e.signal(ctx, c, el) })
+		return e.signal(ctx, c, chosen, whole)
 	}
-	if !j.partial && len(chosen) == len(live) {
+	if whole {
 		return e.control(j.Dir, verb)
 	}
 	// The last first, so that pending ones do not start in the place of those that are cancelled.
@@ -134,20 +135,28 @@ func (e *Env) eachElement(ctx context.Context, elements []element, do func(*elem
 	return nil
 }
 
-func (e *Env) signal(ctx context.Context, c *cancelOptions, el *element) error {
-	if el.state == pending {
-		if el.job.Array != nil {
-			return nil
-		}
+// signal sends the signal of the options to elements of one job. whole says that those are all of its live ones.
+func (e *Env) signal(ctx context.Context, c *cancelOptions, chosen []element, whole bool) error {
+	j, line := chosen[0].job, "signal "+strconv.Itoa(c.signal)
+	chosen = slices.DeleteFunc(chosen, func(el element) bool { return el.state == pending })
+	toScripts, atOnce := c.batch || c.full, whole && j.Array != nil
+	switch {
+	case len(chosen) == 0:
 		return errors.New("Job is pending execution") //lint:ignore ST1005 Slurm's text
+	case toScripts && !atOnce && len(chosen) > dc.MaxJobSignals:
+		return fmt.Errorf("signal the scripts of the whole array, or of at most %d jobs (MaxJobSignals)", dc.MaxJobSignals)
 	}
-	if !c.batch || c.full {
-		if err := e.signalSteps(ctx, el.job.Dir, el.task, c.signal); err != nil {
-			return err
+	err := e.eachElement(ctx, chosen, func(el *element) (err error) {
+		if !c.batch || c.full {
+			err = e.signalSteps(ctx, j.Dir, el.task, c.signal)
 		}
+		if err == nil && toScripts && !atOnce {
+			err = e.control(el.dir(), line)
+		}
+		return err
+	})
+	if err == nil && toScripts && atOnce {
+		err = e.control(j.Dir, line)
 	}
-	if c.batch || c.full {
-		return e.control(el.dir(), "signal "+strconv.Itoa(c.signal))
-	}
-	return nil
+	return err
 }

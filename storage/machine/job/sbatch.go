@@ -64,9 +64,8 @@ func dependencies(r storage.Reader, c *command.JobsSubmit) []*work.Dependency {
 // admitSbatch refuses what a job of sbatch cannot do. j has the submission's name, and may be nil.
 func admitSbatch(r storage.Reader, c *command.JobsSubmit, j *work.Job) error {
 	const op = "job.submit"
-	switch update := j != nil && !j.Ended(); {
-	case update && c.Shape.Sbatch != nil,
-		update && load[work.Shape](r, key(rowShape, j.Id, uint64(j.Version))).GetSbatch() != nil:
+	switch {
+	case j != nil && !j.Ended() && load[work.Shape](r, key(rowShape, j.Id, uint64(j.Version))).GetSbatch() != nil:
 		return dc.Errorf(dc.Busy, op, c.Name, "the job is alive, and jobs of sbatch have no updates; stop it first")
 	case len(dependencies(r, c)) > dc.MaxJobDependencies:
 		return dc.Errorf(dc.NoSpace, op, c.Name, "the job would wait for more than %d others (MaxJobDependencies)",
@@ -90,7 +89,9 @@ func (j *openJob) cancelPending(index uint32) bool {
 	j.Stopped++
 	j.put(t)
 	j.tellOf(t, "stopped", t.Reason)
-	j.settle()
+	if j.settle(); j.Ended() {
+		j.Awaits = nil
+	}
 	return true
 }
 

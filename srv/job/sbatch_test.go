@@ -1,0 +1,43 @@
+package job_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+func sbatchSpec(keys string) []byte {
+	return fmt.Appendf(nil, "{command: [date], slurm: true, env: {LIVES: 1s}, sbatch.name: fit, %s}", keys)
+}
+
+func TestAnArrayWhoseTasksWereCancelledStaysEndedWhenItsDependencyEnds(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.run(login(1000), "first")
+		name, err := c.jobs.Submit(c.as(login(1000)), "", sbatchSpec("array: 1-2, sbatch.array: true, after: 'first:ended'"))
+		want(c.t, "the array", err, "")
+		for task := range uint32(2) {
+			stop := &work.Control{Job: c.job(name).Id, Verb: work.Control_STOP, Task: &task}
+			want(c.t, "stop", c.jobs.Control(c.as(login(1000)), stop), "")
+		}
+		want(c.t, "kill", c.control(login(1000), "first", work.Control_KILL, 0), "")
+		c.within(time.Minute, "the first job ends", func() bool { return c.job("first").Ended() })
+		if j := c.job(name); j.Phase != work.Job_STOPPED {
+			c.t.Errorf("got %v", j)
+		}
+	})
+}
+
+func TestSpecsOfSbatchThatCannotBeObeyedAreRefused(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		if _, err := c.jobs.Submit(c.as(login(1000)), "fit", sbatchSpec("sbatch.hold: true")); !errors.Is(err, dc.Invalid) {
+			c.t.Errorf("written to a job's spec: got %v", err)
+		}
+		if _, err := c.jobs.Submit(c.as(login(1000)), "", sbatchSpec("sbatch.mount: /run")); !errors.Is(err, dc.Invalid) {
+			c.t.Errorf("a mount that the sandbox needs: got %v", err)
+		}
+	})
+}
