@@ -32,6 +32,11 @@ func apis() map[kmsg.Key]api {
 		kmsg.SASLAuthenticate: {newest: 2, handle: handler((*conn).saslAuthenticate), open: true},
 
 		// Topics.
+		kmsg.Metadata:         {newest: 8, handle: handler((*conn).metadata)},
+		kmsg.CreateTopics:     {newest: 4, handle: handler((*conn).createTopics)},
+		kmsg.CreatePartitions: {newest: 1, handle: handler((*conn).createPartitions)},
+		kmsg.DeleteTopics:     {newest: 3, handle: handler((*conn).deleteTopics)},
+		kmsg.DescribeConfigs:  {newest: 2, handle: handler((*conn).describeConfigs)},
 
 		// Messages. Produce must stay below version 9: see countPartitions.
 

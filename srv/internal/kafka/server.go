@@ -23,6 +23,8 @@ type Config struct {
 	Log     *slog.Logger
 	Client  *client.Client
 	Topics  *client.Topics
+	// Authorize judges a path below /dc by the policy.
+	Authorize func(p dc.Principal, verb dc.Verb, path string) error
 
 	// Login returns the caller with that password, and Anonymous the one who has given none. Both fail with dc.Denied.
 	Login     func(ctx context.Context, user, password string) (Caller, error)

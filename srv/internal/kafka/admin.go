@@ -1,0 +1,150 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+)
+
+const (
+	topicMode = 0o755 // as after mkdir with the usual umask
+	copies    = 3     // that a group has, in a cluster of that many members
+)
+
+// newSettings are those of a new topic. Kafka's values can contain any byte, which the framing line does not allow.
+func newSettings() client.TopicSettings {
+	return client.TopicSettings{Partitions: 1, Framing: message.Length}
+}
+
+// create makes a topic, and removes it again if its settings fail.
+func (c *conn) create(ctx context.Context, name string, wanted client.TopicSettings) error {
+	d, err := c.cfg.Topics.Create(ctx, name, topicMode)
+	if err != nil {
+		return err
+	}
+	set := func(partitions int) error {
+		return c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
+			s.Partitions, s.Framing, s.Compact = max(s.Partitions, partitions), wanted.Framing, wanted.Compact
+			s.Retention, s.RetentionBytes = wanted.Retention, wanted.RetentionBytes
+			s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
+			return nil
+		})
+	}
+	// Partitions come second, because making their groups can take seconds.
+	if err = set(1); err == nil && wanted.Partitions > 1 {
+		err = set(wanted.Partitions)
+	}
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+		defer cancel()
+		_ = c.cfg.Topics.Drop(ctx, d, true) // the caller learns the first error
+	}
+	return err
+}
+
+func checkPartitions(n int32, assigned bool) error {
+	switch {
+	case assigned:
+		return refuse(kerr.InvalidReplicaAssignment, "the cluster places the replicas itself")
+	case n < 1 || n > dc.MaxTopicPartitions:
+		return refuse(kerr.InvalidPartitions, "a topic has 1 to %d partitions (MaxTopicPartitions)", dc.MaxTopicPartitions)
+	}
+	return nil
+}
+
+func (c *conn) createTopics(ctx context.Context, r *kmsg.CreateTopicsRequest) kmsg.Response {
+	response := kmsg.NewPtrCreateTopicsResponse()
+	response.Topics = make([]kmsg.CreateTopicsResponseTopic, len(r.Topics))
+	forEach(len(r.Topics), func(i int) {
+		err := c.createTopic(ctx, &r.Topics[i], r.ValidateOnly)
+		response.Topics[i] = kmsg.CreateTopicsResponseTopic{
+			Topic: r.Topics[i].Topic, ErrorCode: code(err), ErrorMessage: errorMessage(err),
+		}
+	})
+	return response
+}
+
+func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) error {
+	partitions := t.NumPartitions
+	if partitions == -1 {
+		partitions = 1
+	}
+	if err := cmp.Or(checkTopicName(t.Topic), checkPartitions(partitions, len(t.ReplicaAssignment) > 0)); err != nil {
+		return err
+	}
+	if t.ReplicationFactor != -1 && (t.ReplicationFactor < 1 || t.ReplicationFactor > copies) {
+		return refuse(kerr.InvalidReplicationFactor, "topics have %d copies; ask for that many, fewer, or -1", copies)
+	}
+	settings, err := settingsOf(t.Configs, int(partitions))
+	if err != nil {
+		return err
+	}
+	if !validateOnly {
+		return c.create(ctx, t.Topic, settings)
+	}
+	switch _, err := c.stat(ctx, t.Topic); {
+	case err == nil:
+		return refuse(kerr.TopicAlreadyExists, "the topic exists")
+	case errors.Is(err, dc.NotFound):
+		return nil
+	default:
+		return err
+	}
+}
+
+func (c *conn) createPartitions(ctx context.Context, r *kmsg.CreatePartitionsRequest) kmsg.Response {
+	response := kmsg.NewPtrCreatePartitionsResponse()
+	response.Topics = make([]kmsg.CreatePartitionsResponseTopic, len(r.Topics))
+	forEach(len(r.Topics), func(i int) {
+		err := c.grow(ctx, &r.Topics[i], r.ValidateOnly)
+		response.Topics[i] = kmsg.CreatePartitionsResponseTopic{
+			Topic: r.Topics[i].Topic, ErrorCode: code(err), ErrorMessage: errorMessage(err),
+		}
+	})
+	return response
+}
+
+var errOnlyValidated = errors.New("only validated")
+
+func (c *conn) grow(ctx context.Context, t *kmsg.CreatePartitionsRequestTopic, validateOnly bool) error {
+	d, err := c.topic(ctx, t.Topic)
+	if err = cmp.Or(err, checkPartitions(t.Count, len(t.Assignment) > 0)); err != nil {
+		return err
+	}
+	var refused error
+	err = c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
+		if int(t.Count) <= s.Partitions {
+			refused = refuse(kerr.InvalidPartitions, "the topic has %d partitions already", s.Partitions)
+		}
+		if refused != nil || validateOnly {
+			return errOnlyValidated
+		}
+		// Kafka's limit is for each partition.
+		s.RetentionBytes, s.Partitions = s.RetentionBytes/uint64(s.Partitions)*uint64(t.Count), int(t.Count)
+		return nil
+	})
+	if errors.Is(err, errOnlyValidated) {
+		return refused
+	}
+	return err
+}
+
+func (c *conn) deleteTopics(ctx context.Context, r *kmsg.DeleteTopicsRequest) kmsg.Response {
+	response := kmsg.NewPtrDeleteTopicsResponse()
+	response.Topics = make([]kmsg.DeleteTopicsResponseTopic, len(r.TopicNames))
+	forEach(len(r.TopicNames), func(i int) {
+		d, err := c.topic(ctx, r.TopicNames[i])
+		if err == nil {
+			err = c.cfg.Topics.Drop(ctx, d, false)
+		}
+		response.Topics[i] = kmsg.DeleteTopicsResponseTopic{Topic: &r.TopicNames[i], ErrorCode: code(err)}
+	})
+	return response
+}
