@@ -121,13 +121,11 @@ func (j *job) narrow(ids []jobID) {
 	at, _ := slices.BinarySearchFunc(ids, j.ID, func(id jobID, n uint64) int { return cmp.Compare(id.number, n) })
 	named := make([]bool, len(j.elements))
 	for ; at < len(ids) && ids[at].number-j.ID < uint64(max(1, j.IDs)); at++ {
-		some := false
-		for i := range j.elements {
-			if ids[at].selects(&j.elements[i]) {
-				named[i], some = true, true
-			}
+		positions := j.positions(&ids[at])
+		for _, i := range positions {
+			named[i] = true
 		}
-		if some {
+		if len(positions) > 0 {
 			j.namedBy = append(j.namedBy, ids[at])
 		}
 	}
@@ -138,6 +136,28 @@ func (j *job) narrow(ids []jobID) {
 		}
 	}
 	j.elements, j.partial = kept, len(kept) < len(named)
+}
+
+// positions returns where the elements are that an id selects, while j has all of them. The id's number is one of j's.
+func (j *job) positions(id *jobID) (found []int) {
+	switch {
+	case id.number != j.ID:
+		if i := int(id.number - j.ID); i < len(j.elements) && id.selects(&j.elements[i]) {
+			return []int{i}
+		}
+	case id.indexes == nil:
+		for i := range j.elements {
+			found = append(found, i)
+		}
+	case j.Array != nil:
+		for _, index := range id.indexes {
+			i, ok := slices.BinarySearchFunc(j.elements, index, func(el element, n int) int { return el.index - n })
+			if ok {
+				found = append(found, i)
+			}
+		}
+	}
+	return found
 }
 
 // An element is one job in Slurm's sense.

@@ -258,10 +258,11 @@ func (c *accountingCall) inWindow(el *element) bool {
 func (c *accountingCall) print(out io.Writer, v *viewer, jobs []job) error {
 	var rows []jobRow
 	keep := func(el *element) bool { return c.inWindow(el) && c.passes(el) }
+	bySteps := slices.ContainsFunc(c.ids, func(id jobID) bool { return id.step != "" })
 	for i := range jobs {
 		// An id with a step names only that.
 		wants := func(r jobRow, step string) bool {
-			return len(c.ids) == 0 || slices.ContainsFunc(jobs[i].namedBy, func(id jobID) bool {
+			return !bySteps || slices.ContainsFunc(jobs[i].namedBy, func(id jobID) bool {
 				return (id.step == "" || id.step == step) && id.selects(r.element)
 			})
 		}
