@@ -146,13 +146,19 @@ func printS3Status(_ context.Context, c s3Call) error {
 
 func printS3Authority(_ context.Context, c s3Call) error {
 	text, err := os.ReadFile(c.path(s3state.PublicAuthority))
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
+	if errors.Is(err, fs.ErrNotExist) {
 		return errors.New("there is no certificate yet; run `dcctl s3 start`")
-	case err == nil && c.JSON:
-		_, err = fmt.Fprintf(c.Stdout, "{\"certificate\":%q}\n", text)
-	case err == nil:
-		_, err = c.Stdout.Write(text)
+	} else if err != nil {
+		return err
+	}
+	return c.printCertificate(text)
+}
+
+func (e *Env) printCertificate(text []byte) (err error) {
+	if e.JSON {
+		_, err = fmt.Fprintf(e.Stdout, "{\"certificate\":%q}\n", text)
+	} else {
+		_, err = e.Stdout.Write(text)
 	}
 	return err
 }

@@ -54,6 +54,9 @@ type Config struct {
 	// Stat finds the files on a path below /dc, for `check`.
 	Stat StatFunc
 
+	// Protocols serves /dc/auth/protocols.
+	Protocols Protocols
+
 	// Children are further entries of /dc/auth. Each function is called at every lookup of its name.
 	Children map[string]func() synth.Node
 }
@@ -69,6 +72,7 @@ func New(cfg Config) synth.Dir {
 		{Name: "groups", Node: groupsDir{t}},
 		{Name: "login", Node: t.loginFile()},
 		{Name: "policy", Node: t.document("policy", dc.MaxPolicyBytes)},
+		{Name: "protocols", Node: t.protocolsDir()},
 		{Name: "sessions", Node: t.sessionsFile("sessions", sessionLine)},
 		{Name: "sessions.json", Node: t.sessionsFile("sessions.json", jsonLine)},
 		{Name: "users", Node: usersDir{t}},

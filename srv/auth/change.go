@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/account"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/strict"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
@@ -61,7 +63,12 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if s.cfg.Format013.Check() == nil {
 		st.trackWithdrawals(l.replica.Clock())
 	}
-	if err = st.apply(req, p, s.cfg.Trees()); err == nil {
+	if strings.HasPrefix(req.Path, account.ProtocolsDir) {
+		err = s.changeProtocol(ctx, l, st, req)
+	} else {
+		err = st.apply(req, p, s.cfg.Trees())
+	}
+	if err == nil {
 		if err = st.checkLockout(); err == nil {
 			err = st.compile(l.replica.Clock())
 		}
@@ -92,14 +99,19 @@ func (l *leader) proposeChange(ctx context.Context, id dc.RequestID, c *command.
 
 // describe names a change for the audit log. Keys are left out, because people write private ones by mistake.
 func describe(req *dcpb.AuthChangeRequest) string {
-	act := "write"
+	act, words := "write", strict.Fields(string(req.Text))
 	switch {
 	case req.Make:
 		return "create"
 	case req.Remove:
 		return "remove"
+	case strings.HasPrefix(req.Path, account.ProtocolsDir) && len(words) > 0 && words[0] == "key":
+		if len(words) > 1 && policy.CheckName(words[1]) == nil {
+			return "key " + words[1]
+		}
+		return "key"
 	case req.Path == "ctl" || strings.HasSuffix(req.Path, "/ctl") && !strings.HasPrefix(req.Path, "groups/"):
-		return fmt.Sprintf("%.*s", maxAuditedText, strings.Join(strict.Fields(string(req.Text)), " "))
+		return fmt.Sprintf("%.*s", maxAuditedText, strings.Join(words, " "))
 	case req.Append:
 		act = "append"
 	}

@@ -50,6 +50,8 @@ func (s *Service) Read(ctx context.Context, req *dcpb.AuthReadRequest) (*dcpb.Au
 			reply.Text = []byte(lines(g.Members))
 		case dir == "users":
 			return readUser(r, name, file, reply)
+		case dir+"/" == account.ProtocolsDir:
+			reply.Text, err = readProtocol(r, p, name, file)
 		default:
 			return dc.Errorf(dc.NotFound, "", "", "there is no such file")
 		}

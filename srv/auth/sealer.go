@@ -42,6 +42,11 @@ func (s *Service) Seal(ctx context.Context, req *dcpb.AuthSealRequest) (*dcpb.Au
 		value, err := unsealValue(c, req.Value)
 		return &dcpb.AuthSealReply{Value: value}, err
 	}
+	value, err := s.sealValue(ctx, l, c, req.Value)
+	return &dcpb.AuthSealReply{Value: value}, err
+}
+
+func (s *Service) sealValue(ctx context.Context, l *leader, c *command.MetaCluster, value []byte) ([]byte, error) {
 	key, fresh := sealingKey(c)
 	if fresh || !c.SealedValues { // backups must know that the keys are needed
 		if err := s.cfg.Format013.Check(); err != nil {
@@ -57,8 +62,8 @@ func (s *Service) Seal(ctx context.Context, req *dcpb.AuthSealRequest) (*dcpb.Au
 		}
 	}
 	row := &command.MetaSecret{Name: sealedName}
-	err = seal(row, key, req.Value)
-	return &dcpb.AuthSealReply{Value: append(binary.BigEndian.AppendUint64(nil, key.Id), row.Sealed...)}, err
+	err := seal(row, key, value)
+	return append(binary.BigEndian.AppendUint64(nil, key.Id), row.Sealed...), err
 }
 
 func unsealValue(c *command.MetaCluster, sealed []byte) ([]byte, error) {

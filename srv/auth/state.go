@@ -136,6 +136,9 @@ func (st *state) compile(now int64) error {
 			})
 		}
 	}
+	for _, p := range st.auth.Protocols {
+		m.Protocols = append(m.Protocols, &dcpb.AuthProtocol{Name: p.Name, Revision: p.Revision, On: p.On})
+	}
 	version := max(old.Version+1, uint64(max(now, 0)))
 	st.withdraw(old, m, version)
 	if proto.Size(m) > maxCompiledBytes {

@@ -27,6 +27,16 @@ const (
 	ContainedRoot = 2_000_000_000
 )
 
+// Limits of the listeners for foreign protocols.
+const (
+	MaxUserPasswords    = 100
+	MaxCertificateNames = 32
+)
+
+// PasswordLogin is the Delegation.Login of the clients of foreign protocols. No login of a node has this id. The node
+// that the client is connected to confirms the password, and such a principal never administers anything.
+const PasswordLogin = 1
+
 // A Delegation says by what right a node speaks for a principal. It is shared and must not be changed.
 type Delegation struct {
 	User    string // of a login

@@ -74,6 +74,7 @@ type AuthRules struct {
 	Rules         []*AuthRule            `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	Limits        []*AuthLimit           `protobuf:"bytes,4,rep,name=limits,proto3" json:"limits,omitempty"`
 	Withdrawals   []*AuthWithdrawal      `protobuf:"bytes,5,rep,name=withdrawals,proto3" json:"withdrawals,omitempty"` // the oldest first; behind the gate of 0.13
+	Protocols     []*AuthProtocol        `protobuf:"bytes,6,rep,name=protocols,proto3" json:"protocols,omitempty"`     // behind the gate of 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -143,6 +144,74 @@ func (x *AuthRules) GetWithdrawals() []*AuthWithdrawal {
 	return nil
 }
 
+func (x *AuthRules) GetProtocols() []*AuthProtocol {
+	if x != nil {
+		return x.Protocols
+	}
+	return nil
+}
+
+// AuthProtocol tells the nodes when to fetch the settings of a foreign protocol.
+type AuthProtocol struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	On            bool                   `protobuf:"varint,3,opt,name=on,proto3" json:"on,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthProtocol) Reset() {
+	*x = AuthProtocol{}
+	mi := &file_auth_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthProtocol) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthProtocol) ProtoMessage() {}
+
+func (x *AuthProtocol) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthProtocol.ProtoReflect.Descriptor instead.
+func (*AuthProtocol) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AuthProtocol) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AuthProtocol) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *AuthProtocol) GetOn() bool {
+	if x != nil {
+		return x.On
+	}
+	return false
+}
+
 // AuthWithdrawal is a right that a uid has lost.
 type AuthWithdrawal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -157,7 +226,7 @@ type AuthWithdrawal struct {
 
 func (x *AuthWithdrawal) Reset() {
 	*x = AuthWithdrawal{}
-	mi := &file_auth_service_proto_msgTypes[2]
+	mi := &file_auth_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -169,7 +238,7 @@ func (x *AuthWithdrawal) String() string {
 func (*AuthWithdrawal) ProtoMessage() {}
 
 func (x *AuthWithdrawal) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[2]
+	mi := &file_auth_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -182,7 +251,7 @@ func (x *AuthWithdrawal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthWithdrawal.ProtoReflect.Descriptor instead.
 func (*AuthWithdrawal) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{2}
+	return file_auth_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AuthWithdrawal) GetSerial() uint64 {
@@ -237,7 +306,7 @@ type AuthRule struct {
 
 func (x *AuthRule) Reset() {
 	*x = AuthRule{}
-	mi := &file_auth_service_proto_msgTypes[3]
+	mi := &file_auth_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +318,7 @@ func (x *AuthRule) String() string {
 func (*AuthRule) ProtoMessage() {}
 
 func (x *AuthRule) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[3]
+	mi := &file_auth_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +331,7 @@ func (x *AuthRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRule.ProtoReflect.Descriptor instead.
 func (*AuthRule) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{3}
+	return file_auth_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AuthRule) GetLine() uint32 {
@@ -332,7 +401,7 @@ type AuthLimit struct {
 
 func (x *AuthLimit) Reset() {
 	*x = AuthLimit{}
-	mi := &file_auth_service_proto_msgTypes[4]
+	mi := &file_auth_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -344,7 +413,7 @@ func (x *AuthLimit) String() string {
 func (*AuthLimit) ProtoMessage() {}
 
 func (x *AuthLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[4]
+	mi := &file_auth_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -357,7 +426,7 @@ func (x *AuthLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLimit.ProtoReflect.Descriptor instead.
 func (*AuthLimit) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{4}
+	return file_auth_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AuthLimit) GetUid() uint32 {
@@ -391,7 +460,7 @@ type AuthStandingRequest struct {
 
 func (x *AuthStandingRequest) Reset() {
 	*x = AuthStandingRequest{}
-	mi := &file_auth_service_proto_msgTypes[5]
+	mi := &file_auth_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -403,7 +472,7 @@ func (x *AuthStandingRequest) String() string {
 func (*AuthStandingRequest) ProtoMessage() {}
 
 func (x *AuthStandingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[5]
+	mi := &file_auth_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -416,7 +485,7 @@ func (x *AuthStandingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthStandingRequest.ProtoReflect.Descriptor instead.
 func (*AuthStandingRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{5}
+	return file_auth_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AuthStandingRequest) GetHeader() *Header {
@@ -443,7 +512,7 @@ type AuthStandingReply struct {
 
 func (x *AuthStandingReply) Reset() {
 	*x = AuthStandingReply{}
-	mi := &file_auth_service_proto_msgTypes[6]
+	mi := &file_auth_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +524,7 @@ func (x *AuthStandingReply) String() string {
 func (*AuthStandingReply) ProtoMessage() {}
 
 func (x *AuthStandingReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[6]
+	mi := &file_auth_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +537,7 @@ func (x *AuthStandingReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthStandingReply.ProtoReflect.Descriptor instead.
 func (*AuthStandingReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{6}
+	return file_auth_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AuthStandingReply) GetLogins() []*AuthLogin {
@@ -496,7 +565,7 @@ type AuthLogin struct {
 
 func (x *AuthLogin) Reset() {
 	*x = AuthLogin{}
-	mi := &file_auth_service_proto_msgTypes[7]
+	mi := &file_auth_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +577,7 @@ func (x *AuthLogin) String() string {
 func (*AuthLogin) ProtoMessage() {}
 
 func (x *AuthLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[7]
+	mi := &file_auth_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +590,7 @@ func (x *AuthLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLogin.ProtoReflect.Descriptor instead.
 func (*AuthLogin) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{7}
+	return file_auth_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuthLogin) GetLocalUid() uint32 {
@@ -556,7 +625,7 @@ type AuthLoginRequest struct {
 
 func (x *AuthLoginRequest) Reset() {
 	*x = AuthLoginRequest{}
-	mi := &file_auth_service_proto_msgTypes[8]
+	mi := &file_auth_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +637,7 @@ func (x *AuthLoginRequest) String() string {
 func (*AuthLoginRequest) ProtoMessage() {}
 
 func (x *AuthLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[8]
+	mi := &file_auth_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +650,7 @@ func (x *AuthLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLoginRequest.ProtoReflect.Descriptor instead.
 func (*AuthLoginRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{8}
+	return file_auth_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthLoginRequest) GetHeader() *Header {
@@ -617,7 +686,7 @@ type AuthLogoutRequest struct {
 
 func (x *AuthLogoutRequest) Reset() {
 	*x = AuthLogoutRequest{}
-	mi := &file_auth_service_proto_msgTypes[9]
+	mi := &file_auth_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -629,7 +698,7 @@ func (x *AuthLogoutRequest) String() string {
 func (*AuthLogoutRequest) ProtoMessage() {}
 
 func (x *AuthLogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[9]
+	mi := &file_auth_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +711,7 @@ func (x *AuthLogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthLogoutRequest.ProtoReflect.Descriptor instead.
 func (*AuthLogoutRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{9}
+	return file_auth_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AuthLogoutRequest) GetHeader() *Header {
@@ -686,7 +755,7 @@ type AuthReadRequest struct {
 
 func (x *AuthReadRequest) Reset() {
 	*x = AuthReadRequest{}
-	mi := &file_auth_service_proto_msgTypes[10]
+	mi := &file_auth_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +767,7 @@ func (x *AuthReadRequest) String() string {
 func (*AuthReadRequest) ProtoMessage() {}
 
 func (x *AuthReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[10]
+	mi := &file_auth_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +780,7 @@ func (x *AuthReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthReadRequest.ProtoReflect.Descriptor instead.
 func (*AuthReadRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{10}
+	return file_auth_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AuthReadRequest) GetHeader() *Header {
@@ -760,7 +829,7 @@ type AuthReadReply struct {
 
 func (x *AuthReadReply) Reset() {
 	*x = AuthReadReply{}
-	mi := &file_auth_service_proto_msgTypes[11]
+	mi := &file_auth_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +841,7 @@ func (x *AuthReadReply) String() string {
 func (*AuthReadReply) ProtoMessage() {}
 
 func (x *AuthReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[11]
+	mi := &file_auth_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +854,7 @@ func (x *AuthReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthReadReply.ProtoReflect.Descriptor instead.
 func (*AuthReadReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{11}
+	return file_auth_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuthReadReply) GetText() []byte {
@@ -824,7 +893,7 @@ type AuthChangeRequest struct {
 
 func (x *AuthChangeRequest) Reset() {
 	*x = AuthChangeRequest{}
-	mi := &file_auth_service_proto_msgTypes[12]
+	mi := &file_auth_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +905,7 @@ func (x *AuthChangeRequest) String() string {
 func (*AuthChangeRequest) ProtoMessage() {}
 
 func (x *AuthChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[12]
+	mi := &file_auth_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +918,7 @@ func (x *AuthChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthChangeRequest.ProtoReflect.Descriptor instead.
 func (*AuthChangeRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{12}
+	return file_auth_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AuthChangeRequest) GetHeader() *Header {
@@ -913,7 +982,7 @@ type AuthPutSecretRequest struct {
 
 func (x *AuthPutSecretRequest) Reset() {
 	*x = AuthPutSecretRequest{}
-	mi := &file_auth_service_proto_msgTypes[13]
+	mi := &file_auth_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +994,7 @@ func (x *AuthPutSecretRequest) String() string {
 func (*AuthPutSecretRequest) ProtoMessage() {}
 
 func (x *AuthPutSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[13]
+	mi := &file_auth_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1007,7 @@ func (x *AuthPutSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPutSecretRequest.ProtoReflect.Descriptor instead.
 func (*AuthPutSecretRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{13}
+	return file_auth_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AuthPutSecretRequest) GetHeader() *Header {
@@ -984,7 +1053,7 @@ type AuthJobRequest struct {
 
 func (x *AuthJobRequest) Reset() {
 	*x = AuthJobRequest{}
-	mi := &file_auth_service_proto_msgTypes[14]
+	mi := &file_auth_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1065,7 @@ func (x *AuthJobRequest) String() string {
 func (*AuthJobRequest) ProtoMessage() {}
 
 func (x *AuthJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[14]
+	mi := &file_auth_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1078,7 @@ func (x *AuthJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthJobRequest.ProtoReflect.Descriptor instead.
 func (*AuthJobRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{14}
+	return file_auth_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AuthJobRequest) GetHeader() *Header {
@@ -1070,7 +1139,7 @@ type AuthSecretsReply struct {
 
 func (x *AuthSecretsReply) Reset() {
 	*x = AuthSecretsReply{}
-	mi := &file_auth_service_proto_msgTypes[15]
+	mi := &file_auth_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1151,7 @@ func (x *AuthSecretsReply) String() string {
 func (*AuthSecretsReply) ProtoMessage() {}
 
 func (x *AuthSecretsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[15]
+	mi := &file_auth_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1164,7 @@ func (x *AuthSecretsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecretsReply.ProtoReflect.Descriptor instead.
 func (*AuthSecretsReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{15}
+	return file_auth_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AuthSecretsReply) GetValues() map[string][]byte {
@@ -1115,7 +1184,7 @@ type AuthSignJobReply struct {
 
 func (x *AuthSignJobReply) Reset() {
 	*x = AuthSignJobReply{}
-	mi := &file_auth_service_proto_msgTypes[16]
+	mi := &file_auth_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1196,7 @@ func (x *AuthSignJobReply) String() string {
 func (*AuthSignJobReply) ProtoMessage() {}
 
 func (x *AuthSignJobReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[16]
+	mi := &file_auth_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1209,7 @@ func (x *AuthSignJobReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSignJobReply.ProtoReflect.Descriptor instead.
 func (*AuthSignJobReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{16}
+	return file_auth_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AuthSignJobReply) GetCertificate() []byte {
@@ -1166,7 +1235,7 @@ type AuthDone struct {
 
 func (x *AuthDone) Reset() {
 	*x = AuthDone{}
-	mi := &file_auth_service_proto_msgTypes[17]
+	mi := &file_auth_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1247,7 @@ func (x *AuthDone) String() string {
 func (*AuthDone) ProtoMessage() {}
 
 func (x *AuthDone) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[17]
+	mi := &file_auth_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1260,7 @@ func (x *AuthDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDone.ProtoReflect.Descriptor instead.
 func (*AuthDone) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{17}
+	return file_auth_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AuthDone) GetVersion() uint64 {
@@ -1211,7 +1280,7 @@ type AuthListSecretsRequest struct {
 
 func (x *AuthListSecretsRequest) Reset() {
 	*x = AuthListSecretsRequest{}
-	mi := &file_auth_service_proto_msgTypes[18]
+	mi := &file_auth_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1292,7 @@ func (x *AuthListSecretsRequest) String() string {
 func (*AuthListSecretsRequest) ProtoMessage() {}
 
 func (x *AuthListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[18]
+	mi := &file_auth_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1305,7 @@ func (x *AuthListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*AuthListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{18}
+	return file_auth_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AuthListSecretsRequest) GetHeader() *Header {
@@ -1262,7 +1331,7 @@ type AuthSecretList struct {
 
 func (x *AuthSecretList) Reset() {
 	*x = AuthSecretList{}
-	mi := &file_auth_service_proto_msgTypes[19]
+	mi := &file_auth_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1274,7 +1343,7 @@ func (x *AuthSecretList) String() string {
 func (*AuthSecretList) ProtoMessage() {}
 
 func (x *AuthSecretList) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[19]
+	mi := &file_auth_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1287,7 +1356,7 @@ func (x *AuthSecretList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecretList.ProtoReflect.Descriptor instead.
 func (*AuthSecretList) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{19}
+	return file_auth_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AuthSecretList) GetSecrets() []*AuthSecret {
@@ -1311,7 +1380,7 @@ type AuthSecret struct {
 
 func (x *AuthSecret) Reset() {
 	*x = AuthSecret{}
-	mi := &file_auth_service_proto_msgTypes[20]
+	mi := &file_auth_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1392,7 @@ func (x *AuthSecret) String() string {
 func (*AuthSecret) ProtoMessage() {}
 
 func (x *AuthSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[20]
+	mi := &file_auth_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1405,7 @@ func (x *AuthSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSecret.ProtoReflect.Descriptor instead.
 func (*AuthSecret) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{20}
+	return file_auth_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuthSecret) GetName() string {
@@ -1385,7 +1454,7 @@ type AuthSealRequest struct {
 
 func (x *AuthSealRequest) Reset() {
 	*x = AuthSealRequest{}
-	mi := &file_auth_service_proto_msgTypes[21]
+	mi := &file_auth_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1466,7 @@ func (x *AuthSealRequest) String() string {
 func (*AuthSealRequest) ProtoMessage() {}
 
 func (x *AuthSealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[21]
+	mi := &file_auth_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1479,7 @@ func (x *AuthSealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSealRequest.ProtoReflect.Descriptor instead.
 func (*AuthSealRequest) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{21}
+	return file_auth_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AuthSealRequest) GetHeader() *Header {
@@ -1443,7 +1512,7 @@ type AuthSealReply struct {
 
 func (x *AuthSealReply) Reset() {
 	*x = AuthSealReply{}
-	mi := &file_auth_service_proto_msgTypes[22]
+	mi := &file_auth_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1524,7 @@ func (x *AuthSealReply) String() string {
 func (*AuthSealReply) ProtoMessage() {}
 
 func (x *AuthSealReply) ProtoReflect() protoreflect.Message {
-	mi := &file_auth_service_proto_msgTypes[22]
+	mi := &file_auth_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,12 +1537,88 @@ func (x *AuthSealReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthSealReply.ProtoReflect.Descriptor instead.
 func (*AuthSealReply) Descriptor() ([]byte, []int) {
-	return file_auth_service_proto_rawDescGZIP(), []int{22}
+	return file_auth_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AuthSealReply) GetValue() []byte {
 	if x != nil {
 		return x.Value
+	}
+	return nil
+}
+
+type AuthCallerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Protocol      string                 `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Anonymous     bool                   `protobuf:"varint,3,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the password
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthCallerRequest) Reset() {
+	*x = AuthCallerRequest{}
+	mi := &file_auth_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthCallerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthCallerRequest) ProtoMessage() {}
+
+func (x *AuthCallerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthCallerRequest.ProtoReflect.Descriptor instead.
+func (*AuthCallerRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *AuthCallerRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthCallerRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *AuthCallerRequest) GetAnonymous() bool {
+	if x != nil {
+		return x.Anonymous
+	}
+	return false
+}
+
+func (x *AuthCallerRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AuthCallerRequest) GetHash() []byte {
+	if x != nil {
+		return x.Hash
 	}
 	return nil
 }
@@ -1484,13 +1629,18 @@ const file_auth_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12auth_service.proto\x12\x05dc.v1\x1a\trpc.proto\"9\n" +
 	"\x10AuthRulesRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xc9\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xfc\x01\n" +
 	"\tAuthRules\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12%\n" +
 	"\x05rules\x18\x03 \x03(\v2\x0f.dc.v1.AuthRuleR\x05rules\x12(\n" +
 	"\x06limits\x18\x04 \x03(\v2\x10.dc.v1.AuthLimitR\x06limits\x127\n" +
-	"\vwithdrawals\x18\x05 \x03(\v2\x15.dc.v1.AuthWithdrawalR\vwithdrawals\"~\n" +
+	"\vwithdrawals\x18\x05 \x03(\v2\x15.dc.v1.AuthWithdrawalR\vwithdrawals\x121\n" +
+	"\tprotocols\x18\x06 \x03(\v2\x13.dc.v1.AuthProtocolR\tprotocols\"N\n" +
+	"\fAuthProtocol\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x0e\n" +
+	"\x02on\x18\x03 \x01(\bR\x02on\"~\n" +
 	"\x0eAuthWithdrawal\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\x04R\x06serial\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -1595,7 +1745,13 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
 	"\x06unseal\x18\x03 \x01(\bR\x06unseal\"%\n" +
 	"\rAuthSealReply\x12\x14\n" +
-	"\x05value\x18\x01 \x01(\fR\x05value2\xfc\x04\n" +
+	"\x05value\x18\x01 \x01(\fR\x05value\"\x9c\x01\n" +
+	"\x11AuthCallerRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1a\n" +
+	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x1c\n" +
+	"\tanonymous\x18\x03 \x01(\bR\tanonymous\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x12\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash2\xb2\x05\n" +
 	"\x04Auth\x122\n" +
 	"\x05Rules\x12\x17.dc.v1.AuthRulesRequest\x1a\x10.dc.v1.AuthRules\x12@\n" +
 	"\bStanding\x12\x1a.dc.v1.AuthStandingRequest\x1a\x18.dc.v1.AuthStandingReply\x122\n" +
@@ -1607,7 +1763,8 @@ const file_auth_service_proto_rawDesc = "" +
 	"\aSecrets\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSecretsReply\x129\n" +
 	"\aSignJob\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSignJobReply\x12C\n" +
 	"\vListSecrets\x12\x1d.dc.v1.AuthListSecretsRequest\x1a\x15.dc.v1.AuthSecretList\x124\n" +
-	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReply\x124\n" +
+	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.PrincipalB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_auth_service_proto_rawDescOnce sync.Once
@@ -1621,82 +1778,88 @@ func file_auth_service_proto_rawDescGZIP() []byte {
 	return file_auth_service_proto_rawDescData
 }
 
-var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_auth_service_proto_goTypes = []any{
 	(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
 	(*AuthRules)(nil),              // 1: dc.v1.AuthRules
-	(*AuthWithdrawal)(nil),         // 2: dc.v1.AuthWithdrawal
-	(*AuthRule)(nil),               // 3: dc.v1.AuthRule
-	(*AuthLimit)(nil),              // 4: dc.v1.AuthLimit
-	(*AuthStandingRequest)(nil),    // 5: dc.v1.AuthStandingRequest
-	(*AuthStandingReply)(nil),      // 6: dc.v1.AuthStandingReply
-	(*AuthLogin)(nil),              // 7: dc.v1.AuthLogin
-	(*AuthLoginRequest)(nil),       // 8: dc.v1.AuthLoginRequest
-	(*AuthLogoutRequest)(nil),      // 9: dc.v1.AuthLogoutRequest
-	(*AuthReadRequest)(nil),        // 10: dc.v1.AuthReadRequest
-	(*AuthReadReply)(nil),          // 11: dc.v1.AuthReadReply
-	(*AuthChangeRequest)(nil),      // 12: dc.v1.AuthChangeRequest
-	(*AuthPutSecretRequest)(nil),   // 13: dc.v1.AuthPutSecretRequest
-	(*AuthJobRequest)(nil),         // 14: dc.v1.AuthJobRequest
-	(*AuthSecretsReply)(nil),       // 15: dc.v1.AuthSecretsReply
-	(*AuthSignJobReply)(nil),       // 16: dc.v1.AuthSignJobReply
-	(*AuthDone)(nil),               // 17: dc.v1.AuthDone
-	(*AuthListSecretsRequest)(nil), // 18: dc.v1.AuthListSecretsRequest
-	(*AuthSecretList)(nil),         // 19: dc.v1.AuthSecretList
-	(*AuthSecret)(nil),             // 20: dc.v1.AuthSecret
-	(*AuthSealRequest)(nil),        // 21: dc.v1.AuthSealRequest
-	(*AuthSealReply)(nil),          // 22: dc.v1.AuthSealReply
-	nil,                            // 23: dc.v1.AuthStandingReply.VersionsEntry
-	nil,                            // 24: dc.v1.AuthSecretsReply.ValuesEntry
-	(*Header)(nil),                 // 25: dc.v1.Header
-	(*Principal)(nil),              // 26: dc.v1.Principal
+	(*AuthProtocol)(nil),           // 2: dc.v1.AuthProtocol
+	(*AuthWithdrawal)(nil),         // 3: dc.v1.AuthWithdrawal
+	(*AuthRule)(nil),               // 4: dc.v1.AuthRule
+	(*AuthLimit)(nil),              // 5: dc.v1.AuthLimit
+	(*AuthStandingRequest)(nil),    // 6: dc.v1.AuthStandingRequest
+	(*AuthStandingReply)(nil),      // 7: dc.v1.AuthStandingReply
+	(*AuthLogin)(nil),              // 8: dc.v1.AuthLogin
+	(*AuthLoginRequest)(nil),       // 9: dc.v1.AuthLoginRequest
+	(*AuthLogoutRequest)(nil),      // 10: dc.v1.AuthLogoutRequest
+	(*AuthReadRequest)(nil),        // 11: dc.v1.AuthReadRequest
+	(*AuthReadReply)(nil),          // 12: dc.v1.AuthReadReply
+	(*AuthChangeRequest)(nil),      // 13: dc.v1.AuthChangeRequest
+	(*AuthPutSecretRequest)(nil),   // 14: dc.v1.AuthPutSecretRequest
+	(*AuthJobRequest)(nil),         // 15: dc.v1.AuthJobRequest
+	(*AuthSecretsReply)(nil),       // 16: dc.v1.AuthSecretsReply
+	(*AuthSignJobReply)(nil),       // 17: dc.v1.AuthSignJobReply
+	(*AuthDone)(nil),               // 18: dc.v1.AuthDone
+	(*AuthListSecretsRequest)(nil), // 19: dc.v1.AuthListSecretsRequest
+	(*AuthSecretList)(nil),         // 20: dc.v1.AuthSecretList
+	(*AuthSecret)(nil),             // 21: dc.v1.AuthSecret
+	(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
+	(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
+	(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
+	nil,                            // 25: dc.v1.AuthStandingReply.VersionsEntry
+	nil,                            // 26: dc.v1.AuthSecretsReply.ValuesEntry
+	(*Header)(nil),                 // 27: dc.v1.Header
+	(*Principal)(nil),              // 28: dc.v1.Principal
 }
 var file_auth_service_proto_depIdxs = []int32{
-	25, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
-	3,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
-	4,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
-	2,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
-	25, // 4: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
-	7,  // 5: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
-	23, // 6: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
-	26, // 7: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
-	25, // 8: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
-	25, // 9: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
-	25, // 10: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
-	25, // 11: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
-	25, // 12: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
-	25, // 13: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
-	24, // 14: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
-	25, // 15: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
-	20, // 16: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
-	25, // 17: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
-	0,  // 18: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
-	5,  // 19: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
-	8,  // 20: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
-	9,  // 21: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
-	10, // 22: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
-	12, // 23: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
-	13, // 24: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
-	14, // 25: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
-	14, // 26: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
-	18, // 27: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
-	21, // 28: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
-	1,  // 29: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
-	6,  // 30: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
-	7,  // 31: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
-	17, // 32: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
-	11, // 33: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
-	17, // 34: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
-	17, // 35: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
-	15, // 36: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
-	16, // 37: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
-	19, // 38: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
-	22, // 39: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
-	29, // [29:40] is the sub-list for method output_type
-	18, // [18:29] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	27, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
+	4,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
+	5,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
+	3,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
+	2,  // 4: dc.v1.AuthRules.protocols:type_name -> dc.v1.AuthProtocol
+	27, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
+	8,  // 6: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
+	25, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
+	28, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
+	27, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
+	27, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
+	27, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
+	27, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
+	27, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
+	27, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
+	26, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
+	27, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
+	21, // 17: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
+	27, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
+	27, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
+	0,  // 20: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
+	6,  // 21: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
+	9,  // 22: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
+	10, // 23: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
+	11, // 24: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
+	13, // 25: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
+	14, // 26: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
+	15, // 27: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
+	15, // 28: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
+	19, // 29: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
+	22, // 30: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
+	24, // 31: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
+	1,  // 32: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
+	7,  // 33: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
+	8,  // 34: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
+	18, // 35: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
+	12, // 36: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
+	18, // 37: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
+	18, // 38: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
+	16, // 39: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
+	17, // 40: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
+	20, // 41: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
+	23, // 42: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
+	28, // 43: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
+	32, // [32:44] is the sub-list for method output_type
+	20, // [20:32] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_auth_service_proto_init() }
@@ -1705,15 +1868,15 @@ func file_auth_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_auth_service_proto_msgTypes[4].OneofWrappers = []any{}
-	file_auth_service_proto_msgTypes[9].OneofWrappers = []any{}
+	file_auth_service_proto_msgTypes[5].OneofWrappers = []any{}
+	file_auth_service_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_auth_service_proto_rawDesc), len(file_auth_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

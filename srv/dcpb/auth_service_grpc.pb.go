@@ -32,6 +32,7 @@ const (
 	Auth_SignJob_FullMethodName     = "/dc.v1.Auth/SignJob"
 	Auth_ListSecrets_FullMethodName = "/dc.v1.Auth/ListSecrets"
 	Auth_Seal_FullMethodName        = "/dc.v1.Auth/Seal"
+	Auth_Caller_FullMethodName      = "/dc.v1.Auth/Caller"
 )
 
 // AuthClient is the client API for Auth service.
@@ -54,6 +55,8 @@ type AuthClient interface {
 	ListSecrets(ctx context.Context, in *AuthListSecretsRequest, opts ...grpc.CallOption) (*AuthSecretList, error)
 	// Seal encrypts or decrypts a value with the key of secrets.
 	Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc.CallOption) (*AuthSealReply, error)
+	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
+	Caller(ctx context.Context, in *AuthCallerRequest, opts ...grpc.CallOption) (*Principal, error)
 }
 
 type authClient struct {
@@ -174,6 +177,16 @@ func (c *authClient) Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *authClient) Caller(ctx context.Context, in *AuthCallerRequest, opts ...grpc.CallOption) (*Principal, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Principal)
+	err := c.cc.Invoke(ctx, Auth_Caller_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AuthServer is the server API for Auth service.
 // All implementations must embed UnimplementedAuthServer
 // for forward compatibility.
@@ -194,6 +207,8 @@ type AuthServer interface {
 	ListSecrets(context.Context, *AuthListSecretsRequest) (*AuthSecretList, error)
 	// Seal encrypts or decrypts a value with the key of secrets.
 	Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error)
+	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
+	Caller(context.Context, *AuthCallerRequest) (*Principal, error)
 	mustEmbedUnimplementedAuthServer()
 }
 
@@ -236,6 +251,9 @@ func (UnimplementedAuthServer) ListSecrets(context.Context, *AuthListSecretsRequ
 }
 func (UnimplementedAuthServer) Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
+}
+func (UnimplementedAuthServer) Caller(context.Context, *AuthCallerRequest) (*Principal, error) {
+	return nil, status.Error(codes.Unimplemented, "method Caller not implemented")
 }
 func (UnimplementedAuthServer) mustEmbedUnimplementedAuthServer() {}
 func (UnimplementedAuthServer) testEmbeddedByValue()              {}
@@ -456,6 +474,24 @@ func _Auth_Seal_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Auth_Caller_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthCallerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).Caller(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_Caller_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).Caller(ctx, req.(*AuthCallerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Auth_ServiceDesc is the grpc.ServiceDesc for Auth service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -506,6 +542,10 @@ var Auth_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Seal",
 			Handler:    _Auth_Seal_Handler,
+		},
+		{
+			MethodName: "Caller",
+			Handler:    _Auth_Caller_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

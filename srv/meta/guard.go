@@ -43,7 +43,7 @@ func (s *Service) Guard(policy Policy) guard.Table {
 		dcpb.Meta_KVGroups_FullMethodName:    {Class: guard.User},
 
 		dcpb.Meta_Descriptor_FullMethodName:       {Class: guard.Busy},
-		dcpb.Meta_ListDescriptors_FullMethodName:  {Class: guard.Busy},
+		dcpb.Meta_ListDescriptors_FullMethodName:  {Class: guard.Busy, Check: guard.For(d.list)},
 		dcpb.Meta_CreateDescriptor_FullMethodName: {Class: guard.User, Check: guard.For(d.create)},
 		dcpb.Meta_SetPerm_FullMethodName:          {Class: guard.User, Check: guard.For(d.setPerm)},
 		dcpb.Meta_MarkDropping_FullMethodName:     {Class: guard.User, Check: guard.For(d.drop)},
@@ -130,6 +130,14 @@ type descriptorGuard struct {
 }
 
 var treeOfKind = map[string]string{"table": "kv/", "topic": "topics/"}
+
+// list judges the clients of foreign protocols. For other callers their mount has judged the listing of the directory.
+func (d descriptorGuard) list(_ context.Context, c *guard.Call, req *dcpb.MetaListDescriptorsRequest) error {
+	if c.Who.Via == nil || c.Who.Via.Login != dc.PasswordLogin {
+		return nil
+	}
+	return d.policy.Authorize(c.Who, dc.VerbRead, strings.TrimSuffix(treeOfKind[req.Kind], "/"))
+}
 
 func (d descriptorGuard) create(_ context.Context, c *guard.Call, req *dcpb.MetaCreateDescriptorRequest) error {
 	return d.policy.Authorize(c.Who, dc.VerbWrite, treeOfKind[req.Kind]+req.Name)

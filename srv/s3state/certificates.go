@@ -2,20 +2,16 @@ package s3state
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
-	"time"
+
+	"missingos/srv/internal/servercert"
 )
 
 // Each of these files holds certificates and a private key.
@@ -24,21 +20,12 @@ const (
 	serverFile    = "server.pem" // the operator's own, if any
 )
 
-const (
-	day               = 24 * time.Hour
-	authorityLifetime = 20 * 365 * day
-	serverLifetime    = 90 * day
-)
-
 // The types of the blocks that may hold the authority's key.
 const plainKey, sealedKey = "PRIVATE KEY", "DC SEALED KEY"
 
 // CreateAuthority makes the certificate authority unless there is a usable one, and publishes its certificate.
 func (s State) CreateAuthority() error {
-	fresh, err := issue(&x509.Certificate{
-		Subject: pkix.Name{CommonName: "Missing OS S3 authority " + rand.Text()[:8]},
-		IsCA:    true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
-	}, authorityLifetime, nil)
+	fresh, err := servercert.NewAuthority("S3")
 	if err != nil {
 		return err
 	}
@@ -76,18 +63,7 @@ func (s State) ServerCertificate(hosts []string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{
-		Subject:  pkix.Name{CommonName: "Missing OS S3"},
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}
-	for _, host := range hosts {
-		if ip := net.ParseIP(host); ip != nil {
-			template.IPAddresses = append(template.IPAddresses, ip)
-		} else if host != "" {
-			template.DNSNames = append(template.DNSNames, host)
-		}
-	}
-	return issue(template, serverLifetime, authority)
+	return servercert.Issue("S3", hosts, authority)
 }
 
 func (s State) keyPair(name string) (*tls.Certificate, error) {
@@ -136,21 +112,6 @@ func (s State) sealAuthority() error {
 		return err
 	}
 	return s.dir().Write(s.Path(authorityFile), text, 0o600, os.Rename)
-}
-
-// issue makes a key and its certificate, which is self-signed without an authority.
-func issue(template *x509.Certificate, lifetime time.Duration, authority *tls.Certificate) (*tls.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	template.NotBefore, template.NotAfter = time.Now().Add(-day), time.Now().Add(lifetime)
-	template.BasicConstraintsValid = true
-	if authority == nil {
-		authority = &tls.Certificate{Leaf: template, PrivateKey: key}
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, authority.Leaf, key.Public(), authority.PrivateKey)
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
 func publicPEM(c *tls.Certificate) []byte {

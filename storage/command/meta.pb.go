@@ -2642,8 +2642,9 @@ type MetaAuth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // rises with each change of users, groups, policy or mode
 	Enforce       bool                   `protobuf:"varint,2,opt,name=enforce,proto3" json:"enforce,omitempty"`
-	Policy        string                 `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`     // as it was written
-	Compiled      []byte                 `protobuf:"bytes,4,opt,name=compiled,proto3" json:"compiled,omitempty"` // a dc.v1.AuthRules
+	Policy        string                 `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`       // as it was written
+	Compiled      []byte                 `protobuf:"bytes,4,opt,name=compiled,proto3" json:"compiled,omitempty"`   // a dc.v1.AuthRules
+	Protocols     []*MetaProtocol        `protobuf:"bytes,5,rep,name=protocols,proto3" json:"protocols,omitempty"` // behind the gate of 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2706,6 +2707,224 @@ func (x *MetaAuth) GetCompiled() []byte {
 	return nil
 }
 
+func (x *MetaAuth) GetProtocols() []*MetaProtocol {
+	if x != nil {
+		return x.Protocols
+	}
+	return nil
+}
+
+// MetaProtocol is a directory of /dc/auth/protocols.
+type MetaProtocol struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // rises with each start and stop
+	On            bool                   `protobuf:"varint,3,opt,name=on,proto3" json:"on,omitempty"`
+	Port          uint32                 `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	Tls           bool                   `protobuf:"varint,5,opt,name=tls,proto3" json:"tls,omitempty"`
+	Names         []string               `protobuf:"bytes,6,rep,name=names,proto3" json:"names,omitempty"` // for the certificates
+	Anonymous     *MetaCredential        `protobuf:"bytes,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	Authority     []byte                 `protobuf:"bytes,8,opt,name=authority,proto3" json:"authority,omitempty"`                  // a certificate in DER
+	SealedKey     []byte                 `protobuf:"bytes,9,opt,name=sealed_key,json=sealedKey,proto3" json:"sealed_key,omitempty"` // the authority's, in PKCS #8
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaProtocol) Reset() {
+	*x = MetaProtocol{}
+	mi := &file_meta_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaProtocol) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaProtocol) ProtoMessage() {}
+
+func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaProtocol.ProtoReflect.Descriptor instead.
+func (*MetaProtocol) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *MetaProtocol) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetaProtocol) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *MetaProtocol) GetOn() bool {
+	if x != nil {
+		return x.On
+	}
+	return false
+}
+
+func (x *MetaProtocol) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *MetaProtocol) GetTls() bool {
+	if x != nil {
+		return x.Tls
+	}
+	return false
+}
+
+func (x *MetaProtocol) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *MetaProtocol) GetAnonymous() *MetaCredential {
+	if x != nil {
+		return x.Anonymous
+	}
+	return nil
+}
+
+func (x *MetaProtocol) GetAuthority() []byte {
+	if x != nil {
+		return x.Authority
+	}
+	return nil
+}
+
+func (x *MetaProtocol) GetSealedKey() []byte {
+	if x != nil {
+		return x.SealedKey
+	}
+	return nil
+}
+
+// MetaCredential lets the clients of a protocol act as a user, while that user has this id and uid.
+type MetaCredential struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Protocol  string                 `protobuf:"bytes,1,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	User      string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	UserId    uint64                 `protobuf:"varint,3,opt,name=user_id,json=userId,proto3" json:"user_id,omitempty"`
+	Uid       uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Hash      []byte                 `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the password; empty for anonymous clients
+	CreatedMs int64                  `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	// For uid 0, the administrator who has made it. It is empty for root in mode open.
+	Maker         string `protobuf:"bytes,7,opt,name=maker,proto3" json:"maker,omitempty"`
+	MakerId       uint64 `protobuf:"varint,8,opt,name=maker_id,json=makerId,proto3" json:"maker_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaCredential) Reset() {
+	*x = MetaCredential{}
+	mi := &file_meta_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaCredential) ProtoMessage() {}
+
+func (x *MetaCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaCredential.ProtoReflect.Descriptor instead.
+func (*MetaCredential) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *MetaCredential) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *MetaCredential) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *MetaCredential) GetUserId() uint64 {
+	if x != nil {
+		return x.UserId
+	}
+	return 0
+}
+
+func (x *MetaCredential) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *MetaCredential) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *MetaCredential) GetCreatedMs() int64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *MetaCredential) GetMaker() string {
+	if x != nil {
+		return x.Maker
+	}
+	return ""
+}
+
+func (x *MetaCredential) GetMakerId() uint64 {
+	if x != nil {
+		return x.MakerId
+	}
+	return 0
+}
+
 // MetaUser is a directory of /dc/auth/users.
 type MetaUser struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2717,15 +2936,16 @@ type MetaUser struct {
 	Disabled    bool                   `protobuf:"varint,6,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	MaxPriority *uint32                `protobuf:"varint,7,opt,name=max_priority,json=maxPriority,proto3,oneof" json:"max_priority,omitempty"`
 	// These are set behind the gate of 0.13.
-	Id            uint64 `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // differs from those of earlier users
-	NeverHadKeys  bool   `protobuf:"varint,9,opt,name=never_had_keys,json=neverHadKeys,proto3" json:"never_had_keys,omitempty"`
+	Id            uint64            `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // differs from those of earlier users
+	NeverHadKeys  bool              `protobuf:"varint,9,opt,name=never_had_keys,json=neverHadKeys,proto3" json:"never_had_keys,omitempty"`
+	Passwords     []*MetaCredential `protobuf:"bytes,10,rep,name=passwords,proto3" json:"passwords,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2957,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2970,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{29}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaUser) GetName() string {
@@ -2816,6 +3036,13 @@ func (x *MetaUser) GetNeverHadKeys() bool {
 	return false
 }
 
+func (x *MetaUser) GetPasswords() []*MetaCredential {
+	if x != nil {
+		return x.Passwords
+	}
+	return nil
+}
+
 // MetaUserGroup is a file of /dc/auth/groups.
 type MetaUserGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2827,7 +3054,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +3066,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +3079,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -2884,7 +3111,7 @@ type MetaChangeAuth struct {
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3123,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3136,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -2972,7 +3199,7 @@ type MetaLogin struct {
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3211,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3224,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{32}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -3075,7 +3302,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3314,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3327,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{33}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3138,7 +3365,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3377,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3390,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{34}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3213,7 +3440,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3452,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3465,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -3516,12 +3743,34 @@ const file_meta_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x15\n" +
-	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"r\n" +
+	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"\xad\x01\n" +
 	"\bMetaAuth\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
 	"\x06policy\x18\x03 \x01(\tR\x06policy\x12\x1a\n" +
-	"\bcompiled\x18\x04 \x01(\fR\bcompiled\"\x8f\x02\n" +
+	"\bcompiled\x18\x04 \x01(\fR\bcompiled\x129\n" +
+	"\tprotocols\x18\x05 \x03(\v2\x1b.dc.command.v1.MetaProtocolR\tprotocols\"\x84\x02\n" +
+	"\fMetaProtocol\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x0e\n" +
+	"\x02on\x18\x03 \x01(\bR\x02on\x12\x12\n" +
+	"\x04port\x18\x04 \x01(\rR\x04port\x12\x10\n" +
+	"\x03tls\x18\x05 \x01(\bR\x03tls\x12\x14\n" +
+	"\x05names\x18\x06 \x03(\tR\x05names\x12;\n" +
+	"\tanonymous\x18\a \x01(\v2\x1d.dc.command.v1.MetaCredentialR\tanonymous\x12\x1c\n" +
+	"\tauthority\x18\b \x01(\fR\tauthority\x12\x1d\n" +
+	"\n" +
+	"sealed_key\x18\t \x01(\fR\tsealedKey\"\xcf\x01\n" +
+	"\x0eMetaCredential\x12\x1a\n" +
+	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x17\n" +
+	"\auser_id\x18\x03 \x01(\x04R\x06userId\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x12\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x14\n" +
+	"\x05maker\x18\a \x01(\tR\x05maker\x12\x19\n" +
+	"\bmaker_id\x18\b \x01(\x04R\amakerId\"\xcc\x02\n" +
 	"\bMetaUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
@@ -3531,7 +3780,9 @@ const file_meta_proto_rawDesc = "" +
 	"\bdisabled\x18\x06 \x01(\bR\bdisabled\x12&\n" +
 	"\fmax_priority\x18\a \x01(\rH\x02R\vmaxPriority\x88\x01\x01\x12\x0e\n" +
 	"\x02id\x18\b \x01(\x04R\x02id\x12$\n" +
-	"\x0enever_had_keys\x18\t \x01(\bR\fneverHadKeysB\x06\n" +
+	"\x0enever_had_keys\x18\t \x01(\bR\fneverHadKeys\x12;\n" +
+	"\tpasswords\x18\n" +
+	" \x03(\v2\x1d.dc.command.v1.MetaCredentialR\tpasswordsB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\x0f\n" +
 	"\r_max_priority\"=\n" +
@@ -3588,7 +3839,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
@@ -3621,18 +3872,20 @@ var file_meta_proto_goTypes = []any{
 	(*MetaLeaveTrash)(nil),       // 28: dc.command.v1.MetaLeaveTrash
 	(*MetaLeftTrash)(nil),        // 29: dc.command.v1.MetaLeftTrash
 	(*MetaAuth)(nil),             // 30: dc.command.v1.MetaAuth
-	(*MetaUser)(nil),             // 31: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 32: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 33: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 34: dc.command.v1.MetaLogin
-	(*MetaSecretKey)(nil),        // 35: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 36: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 37: dc.command.v1.MetaPutSecret
-	nil,                          // 38: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 39: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 40: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 41: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 42: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaProtocol)(nil),         // 31: dc.command.v1.MetaProtocol
+	(*MetaCredential)(nil),       // 32: dc.command.v1.MetaCredential
+	(*MetaUser)(nil),             // 33: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 34: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 35: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 36: dc.command.v1.MetaLogin
+	(*MetaSecretKey)(nil),        // 37: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 38: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 39: dc.command.v1.MetaPutSecret
+	nil,                          // 40: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 41: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 42: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 43: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 44: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
 	10, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
@@ -3652,38 +3905,41 @@ var file_meta_proto_depIdxs = []int32{
 	24, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
 	18, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
 	4,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	33, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	34, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	37, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	35, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	36, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	39, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
 	27, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
 	28, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
 	29, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
 	22, // 23: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
 	24, // 24: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	33, // 25: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	38, // 26: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	39, // 27: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	40, // 28: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	35, // 25: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	40, // 26: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	41, // 27: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	42, // 28: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
 	22, // 29: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
 	24, // 30: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
 	25, // 31: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
 	21, // 32: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	35, // 33: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	37, // 33: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
 	0,  // 34: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
 	1,  // 35: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	41, // 36: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	42, // 37: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	43, // 36: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	44, // 37: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
 	26, // 38: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
-	30, // 39: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	31, // 40: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	32, // 41: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	36, // 42: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	35, // 43: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	31, // 39: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
+	32, // 40: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
+	32, // 41: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
+	30, // 42: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	33, // 43: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	34, // 44: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	38, // 45: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	37, // 46: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -3719,14 +3975,14 @@ func file_meta_proto_init() {
 	file_meta_proto_msgTypes[6].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[11].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[16].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[29].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[31].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   41,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -15,9 +15,10 @@ import (
 
 func init() {
 	rows := map[string]workerAccess{}
-	everyMethod(rows, closed, "dc.v1.Auth", "Change")
+	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller")
 	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout")
 	everyMethod(rows, asUser, "dc.v1.Auth", "Read")
+	everyMethod(rows, asUser, "dc.v1.Listeners", "State")
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
 
 	rows = map[string]workerAccess{}
@@ -27,6 +28,9 @@ func init() {
 }
 
 func checkAuth(t *testing.T, w *workerWorld) {
+	w.check(t, 0, []rpcCase{
+		{"a listener", w.alice, dcpb.Listeners_State_FullMethodName, &dcpb.ListenerRequest{Protocol: "kafka"}, succeeds},
+	})
 	const login, logout = dcpb.Auth_Login_FullMethodName, dcpb.Auth_Logout_FullMethodName
 	const read = dcpb.Auth_Read_FullMethodName
 	statement, signature := w.statement(t, 2, "bob", w.bob.UID)

@@ -51,6 +51,11 @@ var controlFiles = []controlFile{
 	{"auth/groups/admin", everybody, rootOnly, noWrite},
 	{"auth/login", everybody, everybody, "statement root"},
 	{"auth/policy", everybody, rootOnly, noWrite},
+	{"auth/protocols/kafka/ca.pem", everybody, nobody, ""},
+	{"auth/protocols/kafka/ctl", everybody, rootOnly, "stop"},
+	{"auth/protocols/kafka/keys", rootOnly, nobody, ""},
+	{"auth/protocols/kafka/status", everybody, nobody, ""},
+	{"auth/protocols/kafka/status.json", everybody, nobody, ""},
 	{"auth/seal", rootOnly, rootOnly, "seal YQ=="},
 	{"auth/secrets/.dc/status", everybody, nobody, ""},
 	{"auth/sessions", everybody, nobody, ""}, // a caller's own

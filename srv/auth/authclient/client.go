@@ -4,6 +4,7 @@ package authclient
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"google.golang.org/grpc"
 
@@ -22,7 +23,7 @@ type Client struct {
 	c *client.Client
 	// Format012 refuses changes before they reach a leader that may not know the service.
 	Format012 dc.Gate
-	// Format013 does the same for Seal.
+	// Format013 does the same for Seal and for foreign protocols.
 	Format013 dc.Gate
 }
 
@@ -106,6 +107,9 @@ func (c *Client) read(
 
 // Change changes a user, a group, the policy or the mode.
 func (c *Client) Change(ctx context.Context, change account.Change) error {
+	if err := c.Format013.Check(); err != nil && strings.HasPrefix(change.Path, account.ProtocolsDir) {
+		return err
+	}
 	for {
 		err := c.Mutate(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
 			_, err := s.Change(ctx, &dcpb.AuthChangeRequest{

@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dcpb"
 	"missingos/storage/machine/meta"
 )
 
@@ -46,6 +47,7 @@ type snapshot struct {
 
 	rules        *policy.Rules
 	rulesVersion uint64
+	protocols    []*dcpb.AuthProtocol
 
 	logins        map[uint32]login // by local uid; nil until they have been fetched
 	loginsVersion uint64
@@ -81,7 +83,7 @@ func Open(cfg Config) *Cache {
 		cfg.Log.Error("users are refused until this node has fetched the policy again", "err", err)
 		s.rules, s.rulesVersion = lostRules(), unknownVersion
 	} else {
-		s.rules, s.rulesVersion = Compile(stored), stored.GetVersion()
+		s.rules, s.rulesVersion, s.protocols = Compile(stored), stored.GetVersion(), stored.GetProtocols()
 	}
 	c.current.Store(s)
 	return c
@@ -102,6 +104,17 @@ func (c *Cache) Generation() uint64 { return c.load().generation }
 
 // Changed returns a channel that is closed when the generation changes.
 func (c *Cache) Changed() <-chan struct{} { return c.load().changed }
+
+// Protocol returns the revision of the settings of a foreign protocol while that is on, and otherwise 0. It changes
+// with the rules.
+func (c *Cache) Protocol(name string) uint64 {
+	for _, p := range c.load().protocols {
+		if p.Name == name && p.On {
+			return p.Revision
+		}
+	}
+	return 0
+}
 
 // HasLogins tells whether somebody is logged in on this node.
 func (c *Cache) HasLogins() bool { return len(c.load().logins) > 0 }

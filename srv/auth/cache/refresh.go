@@ -103,7 +103,7 @@ func (c *Cache) install(asked time.Time, rules *dcpb.AuthRules, standing *dcpb.A
 	s := *c.load()
 	newRules, newLogins := rules.Version != s.rulesVersion, false
 	if newRules {
-		s.rules, s.rulesVersion = Compile(rules), rules.Version
+		s.rules, s.rulesVersion, s.protocols = Compile(rules), rules.Version, rules.Protocols
 	}
 	if standing != nil {
 		logins := map[uint32]login{}

@@ -270,7 +270,7 @@ func refuseNarrowed(p dc.Principal, verb dc.Verb) Decision {
 func (r *Rules) administers(p dc.Principal) bool {
 	v := viaOf(p)
 	switch {
-	case v.Worker:
+	case v.Worker, v.Login == dc.PasswordLogin:
 		return false
 	case v.Believed && p.UID == 0:
 		return !r.enforce
@@ -284,6 +284,8 @@ func (r *Rules) decideAdmin(p dc.Principal, allowed *rule) Decision {
 	switch {
 	case v.Worker:
 		return refuse("the cluster is administered from its members, not from a worker")
+	case v.Login == dc.PasswordLogin:
+		return refuse("the cluster is not administered with the password of a protocol")
 	case allowed != nil && p.Job == "" && !v.Web:
 		return allowed.decision()
 	case r.administers(p) && v.Believed:

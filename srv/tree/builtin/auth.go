@@ -12,6 +12,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/internal/frontend"
 	"missingos/srv/tree"
 )
 
@@ -38,7 +39,8 @@ func (b *set) authTree() tree.Tree {
 				m, ok := env.Directory.Named(name)
 				return m.ID, ok
 			},
-			Task: b.taskOf,
+			Protocols: frontend.NewReporter(env),
+			Task:      b.taskOf,
 			Stat: func(ctx context.Context, names []string) iter.Seq[authfs.File] {
 				if names[0] == "data" {
 					return b.statData(ctx, names[1:])

@@ -95,6 +95,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.backupTree(),
 		b.kvTree(),
 		b.topicsTree(),
+		b.kafkaTree(),
 		b.jobsTree(),
 		b.svcTree(),
 		b.procTree(),

@@ -3,6 +3,7 @@ package survivor
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -39,7 +40,18 @@ func recoveredAuth(r storage.Reader, known *dcpb.AuthRules) (*command.MetaAuth, 
 		return ok
 	})
 	compiled, err := proto.Marshal(known)
-	return &command.MetaAuth{Enforce: known.Enforce, Policy: text, Compiled: compiled}, err
+	protocols := recoveredProtocols(metamachine.Auth(r).Protocols, known)
+	return &command.MetaAuth{Enforce: known.Enforce, Policy: text, Compiled: compiled, Protocols: protocols}, err
+}
+
+// recoveredProtocols turns off the foreign protocols whose latest settings are lost.
+func recoveredProtocols(stored []*command.MetaProtocol, known *dcpb.AuthRules) []*command.MetaProtocol {
+	for _, p := range stored {
+		p.On = p.On && slices.ContainsFunc(known.Protocols, func(k *dcpb.AuthProtocol) bool {
+			return k.Name == p.Name && k.Revision == p.Revision
+		})
+	}
+	return stored
 }
 
 // policyText returns a policy with the effect of compiled rules. It names users by number, because the stored users and
