@@ -50,6 +50,7 @@ type Topics struct {
 	leasedGroups holder.Expiring[groupName, GroupSettings]
 	kept         keptDeliveries
 	handedOut    handedOut
+	scanned      scanMarks
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout
@@ -258,12 +259,15 @@ func (t *Topics) learnLayout(d Descriptor, set *command.TopicSettings) *layout {
 type statOptions struct {
 	dirLease, shortLease bool
 	group                string
+	await                []*command.TopicCursor
+	waitMs               uint32
 }
 
 func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID, o statOptions) (*dcpb.TopicStatReply, error) {
 	reply, err := topicCall(ctx, t.c.Query, g, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicStatReply, error) {
 		return c.Stat(ctx, &dcpb.TopicStatRequest{
 			Header: h, Topic: d.ID, DirLease: o.dirLease, ShortLease: o.shortLease, Group: o.group,
+			Await: o.await, WaitMs: o.waitMs,
 		})
 	})
 	if errors.Is(err, dc.NotFound) {

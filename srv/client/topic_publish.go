@@ -97,10 +97,9 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 	for i := range messages {
 		size += len(messages[i].Value) + 1
 	}
-	// Small ones count as so much that they are held back here before the client's window is full.
-	weight := int64(min(max(size, 2*dc.MaxTopicPendingBytes/dc.MaxInFlightPerClient), dc.MaxTopicPendingBytes))
+	weight := pendingWeight(size)
 	if !acquire(weight) {
-		return dc.Errorf(dc.Again, "", "", "this node is publishing %d MiB already, the limit (MaxTopicPendingBytes)", dc.MaxTopicPendingBytes/dc.MiB)
+		return errTooMuchPending
 	}
 	defer t.pending.Release(weight)
 	return t.withLayout(ctx, d, func(l *layout) error {
@@ -132,6 +131,15 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 		return err
 	})
 }
+
+// pendingWeight is what a publish counts towards dc.MaxTopicPendingBytes. Small ones count as so much that they are
+// held back by that before the client's window is full.
+func pendingWeight(sizeBytes int) int64 {
+	return int64(min(max(sizeBytes, 2*dc.MaxTopicPendingBytes/dc.MaxInFlightPerClient), dc.MaxTopicPendingBytes))
+}
+
+var errTooMuchPending = dc.Errorf(dc.Again, "", "",
+	"this node is publishing %d MiB already, the limit (MaxTopicPendingBytes)", dc.MaxTopicPendingBytes/dc.MiB)
 
 // A packing sorts the messages of one publish into batches.
 type packing struct {
@@ -167,6 +175,9 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 			h = &plain
 		}
 		l, err := t.target(ctx, p, h)
+		if err == nil && m.Flags != 0 {
+			err = t.c.cfg.Format013.Check()
+		}
 		if err == nil {
 			err = p.address(l, &m, h)
 		}
@@ -212,13 +223,13 @@ func (t *Topics) target(ctx context.Context, p *packing, h *Handling) (l *layout
 
 // address checks a message and gives it its key and partition.
 func (p *packing) address(l *layout, m *message.Message, h *Handling) (err error) {
-	if len(m.Key) == 0 && l.set.Key != "" {
+	if !m.HasKey() && l.set.Key != "" {
 		if m.Key, err = message.Field(m.Value, l.set.Key); err != nil {
 			return err
 		}
 	}
 	switch {
-	case len(m.Key) == 0 && l.set.CompactMs > 0:
+	case !m.HasKey() && l.set.CompactMs > 0:
 		return dc.Errorf(dc.Invalid, "", "", "the topic is compacted by key and the message has none: give it one in .dc/produce, or set `key json:.FIELD`")
 	case h.ToPartition != nil && *h.ToPartition >= l.partitions():
 		return noPartition(l, *h.ToPartition)

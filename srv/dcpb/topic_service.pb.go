@@ -343,12 +343,16 @@ func (x *TopicDeliverReply) GetNoSpace() string {
 }
 
 type TopicStatRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"`       // asks for a directory lease (srv/shortlease)
-	Group         string                 `protobuf:"bytes,51,opt,name=group,proto3" json:"group,omitempty"`                              // the lease is for this consumer group
-	ShortLease    bool                   `protobuf:"varint,52,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // asks that no partition grows for dc.ShortLease
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Header     *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic      uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	DirLease   bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"`       // asks for a directory lease (srv/shortlease)
+	Group      string                 `protobuf:"bytes,51,opt,name=group,proto3" json:"group,omitempty"`                              // the lease is for this consumer group
+	ShortLease bool                   `protobuf:"varint,52,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // asks that no partition grows for dc.ShortLease
+	// Format 0.13. The answer waits for up to wait_ms until one of these partitions has grown beyond its `next`. To name
+	// any, the caller must be allowed to read the topic.
+	Await         []*command.TopicCursor `protobuf:"bytes,40,rep,name=await,proto3" json:"await,omitempty"`
+	WaitMs        uint32                 `protobuf:"varint,41,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +420,20 @@ func (x *TopicStatRequest) GetShortLease() bool {
 		return x.ShortLease
 	}
 	return false
+}
+
+func (x *TopicStatRequest) GetAwait() []*command.TopicCursor {
+	if x != nil {
+		return x.Await
+	}
+	return nil
+}
+
+func (x *TopicStatRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
 }
 
 type TopicStatReply struct {
@@ -628,13 +646,15 @@ type TopicFetchRequest struct {
 	//	*TopicFetchRequest_Offset
 	//	*TopicFetchRequest_Byte
 	//	*TopicFetchRequest_TimeMs
-	From          isTopicFetchRequest_From `protobuf_oneof:"from"`
-	Compactions   uint64                   `protobuf:"varint,7,opt,name=compactions,proto3" json:"compactions,omitempty"` // with byte: as Stat gave it
-	Exact         bool                     `protobuf:"varint,8,opt,name=exact,proto3" json:"exact,omitempty"`             // with offset: dc.Stale if the retention has removed it
-	AboutBytes    uint32                   `protobuf:"varint,9,opt,name=about_bytes,json=aboutBytes,proto3" json:"about_bytes,omitempty"`
-	AnyReplica    bool                     `protobuf:"varint,10,opt,name=any_replica,json=anyReplica,proto3" json:"any_replica,omitempty"` // what this replica has, leader or not
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	From        isTopicFetchRequest_From `protobuf_oneof:"from"`
+	Compactions uint64                   `protobuf:"varint,7,opt,name=compactions,proto3" json:"compactions,omitempty"` // with byte: as Stat gave it
+	Exact       bool                     `protobuf:"varint,8,opt,name=exact,proto3" json:"exact,omitempty"`             // with offset: dc.Stale if the retention has removed it
+	AboutBytes  uint32                   `protobuf:"varint,9,opt,name=about_bytes,json=aboutBytes,proto3" json:"about_bytes,omitempty"`
+	AnyReplica  bool                     `protobuf:"varint,10,opt,name=any_replica,json=anyReplica,proto3" json:"any_replica,omitempty"` // what this replica has, leader or not
+	// With offset: records may be left out at the start if all their messages have earlier timestamps.
+	MinTimestampMs uint64 `protobuf:"varint,40,opt,name=min_timestamp_ms,json=minTimestampMs,proto3" json:"min_timestamp_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TopicFetchRequest) Reset() {
@@ -750,6 +770,13 @@ func (x *TopicFetchRequest) GetAnyReplica() bool {
 	return false
 }
 
+func (x *TopicFetchRequest) GetMinTimestampMs() uint64 {
+	if x != nil {
+		return x.MinTimestampMs
+	}
+	return 0
+}
+
 type isTopicFetchRequest_From interface {
 	isTopicFetchRequest_From()
 }
@@ -777,6 +804,7 @@ type TopicFetchReply struct {
 	Records       []*command.TopicRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // the first holds what was asked for, and may begin before it
 	Byte          uint64                 `protobuf:"varint,2,opt,name=byte,proto3" json:"byte,omitempty"`                               // where the first begins
 	NextOffset    uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"` // to go on with
+	Skipped       bool                   `protobuf:"varint,40,opt,name=skipped,proto3" json:"skipped,omitempty"`                        // records were left out because of min_timestamp_ms
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -830,6 +858,13 @@ func (x *TopicFetchReply) GetNextOffset() uint64 {
 		return x.NextOffset
 	}
 	return 0
+}
+
+func (x *TopicFetchReply) GetSkipped() bool {
+	if x != nil {
+		return x.Skipped
+	}
+	return false
 }
 
 type TopicGroupsRequest struct {
@@ -1811,14 +1846,16 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\aparcels\x18\x02 \x01(\v2\x1b.dc.command.v1.TopicDeliverR\aparcels\".\n" +
 	"\x11TopicDeliverReply\x12\x19\n" +
-	"\bno_space\x18\x01 \x01(\tR\anoSpace\"\xa3\x01\n" +
+	"\bno_space\x18\x01 \x01(\tR\anoSpace\"\xee\x01\n" +
 	"\x10TopicStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x1b\n" +
 	"\tdir_lease\x182 \x01(\bR\bdirLease\x12\x14\n" +
 	"\x05group\x183 \x01(\tR\x05group\x12\x1f\n" +
 	"\vshort_lease\x184 \x01(\bR\n" +
-	"shortLease\"\x93\x02\n" +
+	"shortLease\x120\n" +
+	"\x05await\x18( \x03(\v2\x1a.dc.command.v1.TopicCursorR\x05await\x12\x17\n" +
+	"\await_ms\x18) \x01(\rR\x06waitMs\"\x93\x02\n" +
 	"\x0eTopicStatReply\x12/\n" +
 	"\x05state\x18\x01 \x01(\v2\x19.dc.command.v1.TopicStateR\x05state\x125\n" +
 	"\n" +
@@ -1844,7 +1881,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"\fstored_bytes\x18\b \x01(\x04R\vstoredBytes\x12\x17\n" +
 	"\alast_ms\x18\t \x01(\x04R\x06lastMs\x12 \n" +
 	"\vcompactions\x18\n" +
-	" \x01(\x04R\vcompactions\"\xcc\x02\n" +
+	" \x01(\x04R\vcompactions\"\xf6\x02\n" +
 	"\x11TopicFetchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x1c\n" +
@@ -1858,13 +1895,15 @@ const file_topic_service_proto_rawDesc = "" +
 	"aboutBytes\x12\x1f\n" +
 	"\vany_replica\x18\n" +
 	" \x01(\bR\n" +
-	"anyReplicaB\x06\n" +
-	"\x04from\"|\n" +
+	"anyReplica\x12(\n" +
+	"\x10min_timestamp_ms\x18( \x01(\x04R\x0eminTimestampMsB\x06\n" +
+	"\x04from\"\x96\x01\n" +
 	"\x0fTopicFetchReply\x124\n" +
 	"\arecords\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicRecordR\arecords\x12\x12\n" +
 	"\x04byte\x18\x02 \x01(\x04R\x04byte\x12\x1f\n" +
 	"\vnext_offset\x18\x03 \x01(\x04R\n" +
-	"nextOffset\"}\n" +
+	"nextOffset\x12\x18\n" +
+	"\askipped\x18( \x01(\bR\askipped\"}\n" +
 	"\x12TopicGroupsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
@@ -2012,10 +2051,11 @@ var file_topic_service_proto_goTypes = []any{
 	(*command.TopicCommand)(nil),       // 25: dc.command.v1.TopicCommand
 	(*command.TopicTicket)(nil),        // 26: dc.command.v1.TopicTicket
 	(*command.TopicDeliver)(nil),       // 27: dc.command.v1.TopicDeliver
-	(*command.TopicState)(nil),         // 28: dc.command.v1.TopicState
-	(*command.TopicGroupSettings)(nil), // 29: dc.command.v1.TopicGroupSettings
-	(*command.TopicRecord)(nil),        // 30: dc.command.v1.TopicRecord
-	(*command.TopicResult)(nil),        // 31: dc.command.v1.TopicResult
+	(*command.TopicCursor)(nil),        // 28: dc.command.v1.TopicCursor
+	(*command.TopicState)(nil),         // 29: dc.command.v1.TopicState
+	(*command.TopicGroupSettings)(nil), // 30: dc.command.v1.TopicGroupSettings
+	(*command.TopicRecord)(nil),        // 31: dc.command.v1.TopicRecord
+	(*command.TopicResult)(nil),        // 32: dc.command.v1.TopicResult
 }
 var file_topic_service_proto_depIdxs = []int32{
 	24, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
@@ -2025,54 +2065,55 @@ var file_topic_service_proto_depIdxs = []int32{
 	24, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
 	27, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
 	24, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
-	28, // 7: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
-	8,  // 8: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
-	29, // 9: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
-	24, // 10: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
-	1,  // 11: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
-	30, // 12: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
-	24, // 13: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	24, // 14: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	1,  // 15: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
-	15, // 16: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
-	16, // 17: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
-	24, // 18: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	1,  // 19: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
-	17, // 20: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	20, // 21: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	17, // 22: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	24, // 23: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	17, // 24: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 25: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	2,  // 26: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
-	3,  // 27: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
-	4,  // 28: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
-	6,  // 29: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
-	9,  // 30: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
-	9,  // 31: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
-	11, // 32: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
-	13, // 33: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
-	13, // 34: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	18, // 35: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
-	21, // 36: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
-	13, // 37: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
-	31, // 38: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
-	31, // 39: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
-	5,  // 40: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
-	7,  // 41: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
-	10, // 42: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
-	10, // 43: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
-	12, // 44: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
-	29, // 45: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
-	14, // 46: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
-	19, // 47: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
-	22, // 48: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
-	23, // 49: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
-	38, // [38:50] is the sub-list for method output_type
-	26, // [26:38] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	28, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
+	29, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
+	8,  // 9: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
+	30, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
+	24, // 11: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	1,  // 12: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
+	31, // 13: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	24, // 14: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	24, // 15: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 16: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	15, // 17: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	16, // 18: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	24, // 19: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 20: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	17, // 21: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	20, // 22: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	17, // 23: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	24, // 24: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	17, // 25: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 26: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 27: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 28: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 29: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 30: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	9,  // 31: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	9,  // 32: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	11, // 33: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	13, // 34: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	13, // 35: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	18, // 36: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	21, // 37: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	13, // 38: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	32, // 39: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	32, // 40: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 41: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 42: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 43: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	10, // 44: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	12, // 45: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	30, // 46: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	14, // 47: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	19, // 48: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	22, // 49: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	23, // 50: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	39, // [39:51] is the sub-list for method output_type
+	27, // [27:39] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }

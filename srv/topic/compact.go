@@ -120,7 +120,9 @@ func (c *compaction) findLatest(ctx context.Context) error {
 				break
 			}
 			err := batch.Each(r.Batch, r.Offset, func(m *message.Message) bool {
-				c.latest[sumOf(m.Key)] = m.Offset
+				if m.HasKey() {
+					c.latest[sumOf(m.Key)] = m.Offset
+				}
 				return true
 			})
 			if err != nil {
@@ -168,13 +170,13 @@ func (c *compaction) step(ctx context.Context, step *command.TopicCompact) (*com
 	return c.propose(ctx, dc.RequestID{}, &command.TopicCommand{Topic: c.topic, Op: &command.TopicCommand_Compact{Compact: step}})
 }
 
-// survivors gives a batch of the messages of r that stay; nil if none does. An empty value is a tombstone: it stays long enough for readers to
+// survivors gives a batch of the messages of r that stay; nil if none does. A tombstone stays long enough for readers to
 // learn that its key is gone.
 func (c *compaction) survivors(r topic.Record) ([]byte, error) {
 	b := batch.Builder{Head: batch.Head{Framing: r.Framing}}
 	tombstonesGo := r.TimeMs < c.ago(c.set.CompactMs+uint64(dc.TopicTombstoneAge.Milliseconds()))
 	err := batch.Each(r.Batch, r.Offset, func(m *message.Message) bool {
-		if len(m.Key) == 0 || c.latest[sumOf(m.Key)] <= m.Offset && (len(m.Value) > 0 || !tombstonesGo) {
+		if !m.HasKey() || c.latest[sumOf(m.Key)] <= m.Offset && (!m.Deletes() || !tombstonesGo) {
 			b.Skip(m.Offset - r.Offset - b.Span)
 			b.Add(m)
 		}

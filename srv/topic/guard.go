@@ -23,7 +23,10 @@ func (s *Service) Guard() guard.Table {
 	return guard.Table{
 		dcpb.Topics_Change_FullMethodName:  {Class: guard.User, Check: guard.For(s.checkChange)},
 		dcpb.Topics_Receipt_FullMethodName: {Class: guard.User}, // it has only offsets
-		dcpb.Topics_Stat_FullMethodName: inTopicRow(s, func(a *access, _ *dcpb.TopicStatRequest) error {
+		dcpb.Topics_Stat_FullMethodName: inTopicRow(s, func(a *access, r *dcpb.TopicStatRequest) error {
+			if len(r.Await) > 0 {
+				return a.read()
+			}
 			return a.may(a.name, a.perm, dc.MaySearch)
 		}),
 		dcpb.Topics_Fetch_FullMethodName:  read,
@@ -249,7 +252,11 @@ func (a *access) checkBatch(part *command.TopicPart) error {
 		part.Partition >= dc.MaxTopicPartitions {
 		return dc.Errorf(dc.Invalid, "", a.name, "a batch of messages is malformed")
 	}
-	return nil
+	flags, err := batch.Inspect(part.Batch)
+	if err == nil && flags != 0 {
+		err = a.s.cfg.Format013.Check()
+	}
+	return err
 }
 
 func (a *access) putGroup(ctx context.Context, put *command.TopicPutGroup) (err error) {

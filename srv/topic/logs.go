@@ -23,6 +23,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.TopicStatRequest) (*dcpb.Top
 	if err != nil {
 		return nil, err
 	}
+	if err := s.awaitGrowth(ctx, r); err != nil {
+		return nil, err
+	}
 	out, asked, lease := &dcpb.TopicStatReply{}, time.Now(), t.leaseDir(r)
 	return out, s.view(ctx, r.Header, r.Topic, func(rd storage.Reader, st *command.TopicState) error {
 		if st.Settings.TemporaryMs == 0 { // it may have been set since the grant
@@ -86,6 +89,15 @@ func (s *Service) nearby(r *dcpb.TopicFetchRequest, fn func(storage.Reader, *com
 }
 
 func fetch(rd storage.Reader, r *dcpb.TopicFetchRequest, out *dcpb.TopicFetchReply) (err error) {
+	if r.MinTimestampMs > 0 {
+		p := topic.ReadPartition(rd, r.Topic.GetId(), r.Partition)
+		offset := p.SkipEarlier(rd, r.GetOffset(), r.MinTimestampMs)
+		out.Skipped = offset > max(r.GetOffset(), p.Oldest().First.Offset)
+		r = &dcpb.TopicFetchRequest{
+			Topic: r.Topic, Partition: r.Partition, From: &dcpb.TopicFetchRequest_Offset{Offset: offset},
+			AboutBytes: r.AboutBytes,
+		}
+	}
 	out.NextOffset, err = walk(rd, r, func(rec *topic.Record) {
 		if len(out.Records) == 0 {
 			out.Byte = rec.At.Byte

@@ -139,6 +139,9 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
 		c.Quotas, err = r.Command.Quotas, t.checkRoom(op.Publish.Parts)
+		if err == nil && r.Command.Sequence != nil {
+			c.Sequence, err = sequenceOf(rpc.Principal(r.Header), r.Command.Sequence), s.cfg.Format013.Check()
+		}
 	case *command.TopicCommand_Safeguards:
 		c.Op, err = s.safeguardsBy(ctx, rpc.Principal(r.Header), c.Topic, op.Safeguards)
 	case *command.TopicCommand_EndTrash:

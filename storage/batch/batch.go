@@ -15,7 +15,7 @@ const (
 	MaxBytes  = dc.MaxValueBytes + 2*fullBytes
 	fullBytes = 64 * dc.KiB
 	packBytes = 256 // less is not worth an attempt to compress
-	headBytes = 1 + 3*binary.MaxVarintLen64
+	headBytes = 4 * binary.MaxVarintLen64
 	// aroundBytes is about what a message takes beside its key and value.
 	aroundBytes = 4
 
@@ -40,6 +40,8 @@ type Builder struct {
 	Head
 	buf []byte // room for the head, and the messages
 	gap uint64
+
+	times times
 }
 
 // Expect makes room for n messages like m, as far as they belong into this batch.
@@ -69,6 +71,7 @@ func (b *Builder) Add(m *message.Message) {
 	b.LogBytes += uint64(b.Framing.Size(m))
 	b.Urgent = b.Urgent || m.Priority > 0
 	b.gap = 0
+	b.times.add(m)
 }
 
 // Join appends the messages of another builder of the same framing, which stays as it is.
@@ -77,6 +80,7 @@ func (b *Builder) Join(other *Builder) {
 	b.buf = append(b.buf, other.body()...)
 	b.Count, b.Span, b.LogBytes = b.Count+other.Count, b.Span+other.Span, b.LogBytes+other.LogBytes
 	b.Urgent = b.Urgent || other.Urgent
+	b.times.join(other.times)
 }
 
 func (b *Builder) body() []byte { return b.buf[min(headBytes, len(b.buf)):] }
@@ -105,7 +109,7 @@ func (b *Builder) Finish(compress bool) []byte {
 		}
 		packRooms.Put(room)
 	}
-	head := append(make([]byte, 0, headBytes), flags)
+	head := binary.AppendUvarint(make([]byte, 0, headBytes), uint64(flags)|b.times.bits())
 	for _, n := range []uint64{b.Count, b.Span, b.LogBytes} {
 		head = binary.AppendUvarint(head, n)
 	}

@@ -23,6 +23,9 @@ func draw(t *rapid.T) (f message.Framing, messages []message.Message, encoded []
 			Value:   bytes.Repeat(rapid.SliceOf(rapid.Byte()).Draw(t, "value"), rapid.IntRange(1, 50).Draw(t, "times")),
 			Headers: rapid.SliceOfN(rapid.Make[message.Header](), 0, 2).Draw(t, "headers"), TimestampMs: rapid.Int64Range(-1e12, 1e13).Draw(t, "timestamp"),
 		}
+		if m.Flags = message.Flags(rapid.Uint8Range(0, 127).Draw(t, "flags")); message.NeedsList(m.Headers) {
+			m.Flags |= message.HeaderList
+		}
 		b.Skip(gap)
 		b.Add(&m)
 		messages = append(messages, m)
@@ -39,6 +42,13 @@ func TestABatchGivesBackWhatWentInAndKnowsItsSize(t *testing.T) {
 			t.Fatal(err, diff)
 		}
 		head, _ := batch.ReadHead(encoded)
+		latest := int64(0)
+		for _, m := range want {
+			m.TimeMs = 5e12
+			if latest = max(latest, m.Timestamp()); batch.LatestMs(encoded, 5e12) < uint64(latest) {
+				t.Fatalf("the head hides the timestamp %d", latest)
+			}
+		}
 		text, _ := batch.Render(nil, encoded)
 		if head.LogBytes != uint64(len(text)) {
 			t.Fatalf("%+v takes %d bytes", head, len(text))

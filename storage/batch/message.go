@@ -15,6 +15,7 @@ const (
 	hasHeaders
 	hasPriority
 	hasTimestamp
+	hasFlags // format 0.13; they come first, and with message.HeaderList a number after each header says if it is null
 )
 
 // AppendMessage encodes what was published of one message, outside of a batch.
@@ -32,6 +33,10 @@ func ReadMessage(b []byte) (m message.Message, err error) {
 func appendMessage(dst []byte, m *message.Message, gap uint64) []byte {
 	parts := len(dst)
 	dst = append(dst, 0)
+	if m.Flags != 0 {
+		dst[parts] |= hasFlags
+		dst = binary.AppendUvarint(dst, uint64(m.Flags))
+	}
 	if gap > 0 {
 		dst[parts] |= hasGap
 		dst = binary.AppendUvarint(dst, gap)
@@ -45,6 +50,11 @@ func appendMessage(dst []byte, m *message.Message, gap uint64) []byte {
 		dst = binary.AppendUvarint(dst, uint64(len(m.Headers)))
 		for _, h := range m.Headers {
 			dst = appendBytes(appendBytes(dst, h.Name), h.Value)
+			if m.Flags&message.HeaderList != 0 {
+				if dst = append(dst, 0); h.Null {
+					dst[len(dst)-1] = 1
+				}
+			}
 		}
 	}
 	if m.Priority > 0 {
@@ -71,6 +81,9 @@ type decoder struct {
 func (d *decoder) message(m *message.Message) (gap uint64) {
 	*m = message.Message{}
 	parts := d.number()
+	if parts&hasFlags != 0 {
+		m.Flags = message.Flags(d.number())
+	}
 	if parts&hasGap != 0 {
 		gap = d.number()
 	}
@@ -79,7 +92,9 @@ func (d *decoder) message(m *message.Message) (gap uint64) {
 	}
 	if parts&hasHeaders != 0 {
 		for n := d.number(); n > 0 && !d.bad; n-- {
-			m.Headers = append(m.Headers, message.Header{Name: string(d.bytes()), Value: string(d.bytes())})
+			h := message.Header{Name: string(d.bytes()), Value: string(d.bytes())}
+			h.Null = m.Flags&message.HeaderList != 0 && d.number() != 0
+			m.Headers = append(m.Headers, h)
 		}
 	}
 	if parts&hasPriority != 0 {

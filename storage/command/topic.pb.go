@@ -48,10 +48,12 @@ type TopicCommand struct {
 	//	*TopicCommand_Upgrade
 	//	*TopicCommand_EndTrash
 	//	*TopicCommand_Safeguards
-	Op            isTopicCommand_Op `protobuf_oneof:"op"`
-	Quotas        []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"` // of a publish; set by the leader
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Op              isTopicCommand_Op `protobuf_oneof:"op"`
+	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
+	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
+	IndexTimestamps bool              `protobuf:"varint,41,opt,name=index_timestamps,json=indexTimestamps,proto3" json:"index_timestamps,omitempty"` // set by the leader from format 0.13 on: logs that it appends to index timestamps
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TopicCommand) Reset() {
@@ -263,6 +265,20 @@ func (x *TopicCommand) GetQuotas() []*TopicQuota {
 	return nil
 }
 
+func (x *TopicCommand) GetSequence() *TopicSequence {
+	if x != nil {
+		return x.Sequence
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetIndexTimestamps() bool {
+	if x != nil {
+		return x.IndexTimestamps
+	}
+	return false
+}
+
 type isTopicCommand_Op interface {
 	isTopicCommand_Op()
 }
@@ -363,6 +379,75 @@ func (*TopicCommand_EndTrash) isTopicCommand_Op() {}
 
 func (*TopicCommand_Safeguards) isTopicCommand_Op() {}
 
+// TopicSequence places a publish to one partition in the stream of a Kafka producer.
+type TopicSequence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Producer      uint64                 `protobuf:"varint,1,opt,name=producer,proto3" json:"producer,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	First         uint32                 `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"` // the number of its first message
+	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`     // whose producer it is; set by the leader
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSequence) Reset() {
+	*x = TopicSequence{}
+	mi := &file_topic_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSequence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSequence) ProtoMessage() {}
+
+func (x *TopicSequence) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSequence.ProtoReflect.Descriptor instead.
+func (*TopicSequence) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicSequence) GetProducer() uint64 {
+	if x != nil {
+		return x.Producer
+	}
+	return 0
+}
+
+func (x *TopicSequence) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *TopicSequence) GetFirst() uint32 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *TopicSequence) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
 // TopicQuota is what the leader has found out about a topic that has a quota and partitions in other groups.
 type TopicQuota struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -375,7 +460,7 @@ type TopicQuota struct {
 
 func (x *TopicQuota) Reset() {
 	*x = TopicQuota{}
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -387,7 +472,7 @@ func (x *TopicQuota) String() string {
 func (*TopicQuota) ProtoMessage() {}
 
 func (x *TopicQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -400,7 +485,7 @@ func (x *TopicQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicQuota.ProtoReflect.Descriptor instead.
 func (*TopicQuota) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{1}
+	return file_topic_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *TopicQuota) GetTopic() uint64 {
@@ -436,7 +521,7 @@ type TopicResult struct {
 
 func (x *TopicResult) Reset() {
 	*x = TopicResult{}
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -448,7 +533,7 @@ func (x *TopicResult) String() string {
 func (*TopicResult) ProtoMessage() {}
 
 func (x *TopicResult) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[2]
+	mi := &file_topic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -461,7 +546,7 @@ func (x *TopicResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
 func (*TopicResult) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{2}
+	return file_topic_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TopicResult) GetOffsets() []int64 {
@@ -496,7 +581,7 @@ type TopicTicket struct {
 
 func (x *TopicTicket) Reset() {
 	*x = TopicTicket{}
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +593,7 @@ func (x *TopicTicket) String() string {
 func (*TopicTicket) ProtoMessage() {}
 
 func (x *TopicTicket) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[3]
+	mi := &file_topic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +606,7 @@ func (x *TopicTicket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTicket.ProtoReflect.Descriptor instead.
 func (*TopicTicket) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{3}
+	return file_topic_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TopicTicket) GetGroup() uint64 {
@@ -549,7 +634,7 @@ type TopicPublish struct {
 
 func (x *TopicPublish) Reset() {
 	*x = TopicPublish{}
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +646,7 @@ func (x *TopicPublish) String() string {
 func (*TopicPublish) ProtoMessage() {}
 
 func (x *TopicPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[4]
+	mi := &file_topic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +659,7 @@ func (x *TopicPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPublish.ProtoReflect.Descriptor instead.
 func (*TopicPublish) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{4}
+	return file_topic_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TopicPublish) GetSettingsVersion() uint64 {
@@ -611,7 +696,7 @@ type TopicPart struct {
 
 func (x *TopicPart) Reset() {
 	*x = TopicPart{}
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +708,7 @@ func (x *TopicPart) String() string {
 func (*TopicPart) ProtoMessage() {}
 
 func (x *TopicPart) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[5]
+	mi := &file_topic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +721,7 @@ func (x *TopicPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPart.ProtoReflect.Descriptor instead.
 func (*TopicPart) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{5}
+	return file_topic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TopicPart) GetTopic() uint64 {
@@ -737,7 +822,7 @@ type TopicSettings struct {
 
 func (x *TopicSettings) Reset() {
 	*x = TopicSettings{}
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +834,7 @@ func (x *TopicSettings) String() string {
 func (*TopicSettings) ProtoMessage() {}
 
 func (x *TopicSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[6]
+	mi := &file_topic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +847,7 @@ func (x *TopicSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettings.ProtoReflect.Descriptor instead.
 func (*TopicSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{6}
+	return file_topic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TopicSettings) GetVersion() uint64 {
@@ -862,7 +947,7 @@ type TopicState struct {
 
 func (x *TopicState) Reset() {
 	*x = TopicState{}
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +959,7 @@ func (x *TopicState) String() string {
 func (*TopicState) ProtoMessage() {}
 
 func (x *TopicState) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[7]
+	mi := &file_topic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,7 +972,7 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{7}
+	return file_topic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicState) GetSettings() *TopicSettings {
@@ -929,7 +1014,7 @@ type TopicSet struct {
 
 func (x *TopicSet) Reset() {
 	*x = TopicSet{}
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1026,7 @@ func (x *TopicSet) String() string {
 func (*TopicSet) ProtoMessage() {}
 
 func (x *TopicSet) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[8]
+	mi := &file_topic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1039,7 @@ func (x *TopicSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSet.ProtoReflect.Descriptor instead.
 func (*TopicSet) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{8}
+	return file_topic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TopicSet) GetSettings() *TopicSettings {
@@ -980,7 +1065,7 @@ type TopicDrop struct {
 
 func (x *TopicDrop) Reset() {
 	*x = TopicDrop{}
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1077,7 @@ func (x *TopicDrop) String() string {
 func (*TopicDrop) ProtoMessage() {}
 
 func (x *TopicDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[9]
+	mi := &file_topic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1090,7 @@ func (x *TopicDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
 func (*TopicDrop) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{9}
+	return file_topic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicDrop) GetOnlyIfEmpty() bool {
@@ -1027,7 +1112,7 @@ type TopicPutGroup struct {
 
 func (x *TopicPutGroup) Reset() {
 	*x = TopicPutGroup{}
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1124,7 @@ func (x *TopicPutGroup) String() string {
 func (*TopicPutGroup) ProtoMessage() {}
 
 func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[10]
+	mi := &file_topic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1137,7 @@ func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPutGroup.ProtoReflect.Descriptor instead.
 func (*TopicPutGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{10}
+	return file_topic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicPutGroup) GetName() string {
@@ -1096,7 +1181,7 @@ type TopicGroupSettings struct {
 
 func (x *TopicGroupSettings) Reset() {
 	*x = TopicGroupSettings{}
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1193,7 @@ func (x *TopicGroupSettings) String() string {
 func (*TopicGroupSettings) ProtoMessage() {}
 
 func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[11]
+	mi := &file_topic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1206,7 @@ func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupSettings.ProtoReflect.Descriptor instead.
 func (*TopicGroupSettings) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{11}
+	return file_topic_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TopicGroupSettings) GetVisibilityMs() uint64 {
@@ -1212,7 +1297,7 @@ type TopicSeek struct {
 
 func (x *TopicSeek) Reset() {
 	*x = TopicSeek{}
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1309,7 @@ func (x *TopicSeek) String() string {
 func (*TopicSeek) ProtoMessage() {}
 
 func (x *TopicSeek) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[12]
+	mi := &file_topic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1322,7 @@ func (x *TopicSeek) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSeek.ProtoReflect.Descriptor instead.
 func (*TopicSeek) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{12}
+	return file_topic_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TopicSeek) GetName() string {
@@ -1267,7 +1352,7 @@ type TopicGroup struct {
 
 func (x *TopicGroup) Reset() {
 	*x = TopicGroup{}
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1364,7 @@ func (x *TopicGroup) String() string {
 func (*TopicGroup) ProtoMessage() {}
 
 func (x *TopicGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[13]
+	mi := &file_topic_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1377,7 @@ func (x *TopicGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroup.ProtoReflect.Descriptor instead.
 func (*TopicGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{13}
+	return file_topic_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicGroup) GetId() uint64 {
@@ -1339,7 +1424,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1436,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[14]
+	mi := &file_topic_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1449,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{14}
+	return file_topic_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -1437,7 +1522,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1534,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1547,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -1519,7 +1604,7 @@ type TopicBacklog struct {
 
 func (x *TopicBacklog) Reset() {
 	*x = TopicBacklog{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1616,7 @@ func (x *TopicBacklog) String() string {
 func (*TopicBacklog) ProtoMessage() {}
 
 func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1629,7 @@ func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
 func (*TopicBacklog) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicBacklog) GetKey() uint64 {
@@ -1582,7 +1667,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1679,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1692,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -1658,7 +1743,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1755,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1768,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -1729,7 +1814,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1741,7 +1826,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1754,7 +1839,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -1811,7 +1896,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1908,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1921,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -1871,7 +1956,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +1968,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +1981,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -1928,7 +2013,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2025,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2038,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+	return file_topic_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2002,7 +2087,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x87\a\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xec\a\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -2026,8 +2111,15 @@ const file_topic_proto_rawDesc = "" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x1c.dc.command.v1.SetSafeguardsH\x00R\n" +
 	"safeguards\x121\n" +
-	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotasB\x04\n" +
-	"\x02opJ\x04\b\x02\x10\r\"l\n" +
+	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
+	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
+	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestampsB\x04\n" +
+	"\x02opJ\x04\b\x02\x10\r\"i\n" +
+	"\rTopicSequence\x12\x1a\n" +
+	"\bproducer\x18\x01 \x01(\x04R\bproducer\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x14\n" +
+	"\x05first\x18\x03 \x01(\rR\x05first\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\"l\n" +
 	"\n" +
 	"TopicQuota\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1f\n" +
@@ -2196,70 +2288,72 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
-	(*TopicQuota)(nil),         // 1: dc.command.v1.TopicQuota
-	(*TopicResult)(nil),        // 2: dc.command.v1.TopicResult
-	(*TopicTicket)(nil),        // 3: dc.command.v1.TopicTicket
-	(*TopicPublish)(nil),       // 4: dc.command.v1.TopicPublish
-	(*TopicPart)(nil),          // 5: dc.command.v1.TopicPart
-	(*TopicSettings)(nil),      // 6: dc.command.v1.TopicSettings
-	(*TopicState)(nil),         // 7: dc.command.v1.TopicState
-	(*TopicSet)(nil),           // 8: dc.command.v1.TopicSet
-	(*TopicDrop)(nil),          // 9: dc.command.v1.TopicDrop
-	(*TopicPutGroup)(nil),      // 10: dc.command.v1.TopicPutGroup
-	(*TopicGroupSettings)(nil), // 11: dc.command.v1.TopicGroupSettings
-	(*TopicSeek)(nil),          // 12: dc.command.v1.TopicSeek
-	(*TopicGroup)(nil),         // 13: dc.command.v1.TopicGroup
-	(*TopicProgress)(nil),      // 14: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 15: dc.command.v1.TopicCursor
-	(*TopicBacklog)(nil),       // 16: dc.command.v1.TopicBacklog
-	(*TopicDeal)(nil),          // 17: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 18: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 19: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 20: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 21: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 22: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 23: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 24: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 25: dc.command.v1.Safeguards
+	(*TopicSequence)(nil),      // 1: dc.command.v1.TopicSequence
+	(*TopicQuota)(nil),         // 2: dc.command.v1.TopicQuota
+	(*TopicResult)(nil),        // 3: dc.command.v1.TopicResult
+	(*TopicTicket)(nil),        // 4: dc.command.v1.TopicTicket
+	(*TopicPublish)(nil),       // 5: dc.command.v1.TopicPublish
+	(*TopicPart)(nil),          // 6: dc.command.v1.TopicPart
+	(*TopicSettings)(nil),      // 7: dc.command.v1.TopicSettings
+	(*TopicState)(nil),         // 8: dc.command.v1.TopicState
+	(*TopicSet)(nil),           // 9: dc.command.v1.TopicSet
+	(*TopicDrop)(nil),          // 10: dc.command.v1.TopicDrop
+	(*TopicPutGroup)(nil),      // 11: dc.command.v1.TopicPutGroup
+	(*TopicGroupSettings)(nil), // 12: dc.command.v1.TopicGroupSettings
+	(*TopicSeek)(nil),          // 13: dc.command.v1.TopicSeek
+	(*TopicGroup)(nil),         // 14: dc.command.v1.TopicGroup
+	(*TopicProgress)(nil),      // 15: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 16: dc.command.v1.TopicCursor
+	(*TopicBacklog)(nil),       // 17: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 18: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 19: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 20: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 21: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 22: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 23: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 24: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 25: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 26: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
-	4,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
-	8,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
-	9,  // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
-	10, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
-	12, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	17, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	18, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	19, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	21, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
-	3,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	23, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	24, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
-	1,  // 12: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
-	3,  // 13: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	5,  // 14: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	25, // 15: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
-	6,  // 16: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	6,  // 17: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	10, // 18: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	11, // 19: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	15, // 20: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	11, // 21: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	14, // 22: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	15, // 23: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	16, // 24: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	14, // 25: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	5,  // 26: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	20, // 27: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	3,  // 28: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	5,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
+	9,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
+	10, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
+	11, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
+	13, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
+	18, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	19, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	20, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	22, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	4,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
+	24, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	25, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	2,  // 12: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	1,  // 13: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
+	4,  // 14: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	6,  // 15: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	26, // 16: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	7,  // 17: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	7,  // 18: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	11, // 19: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	12, // 20: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	16, // 21: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	12, // 22: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	15, // 23: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	16, // 24: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	17, // 25: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	15, // 26: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	6,  // 27: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	21, // 28: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	4,  // 29: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2286,14 +2380,14 @@ func file_topic_proto_init() {
 		(*TopicCommand_EndTrash)(nil),
 		(*TopicCommand_Safeguards)(nil),
 	}
-	file_topic_proto_msgTypes[11].OneofWrappers = []any{}
+	file_topic_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

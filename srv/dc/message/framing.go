@@ -92,10 +92,14 @@ func (f Framing) Cut(data []byte) (content []byte, size int, err error) {
 
 // AppendFields ends a JSON object, and its line, with what was published of m. A value that is not UTF-8 is "base64".
 func AppendFields(dst []byte, m *Message) []byte {
-	if len(m.Key) > 0 {
+	if m.Flags&BinaryKey != 0 {
+		dst = append(appendBase64(append(dst, `"key_base64":`...), m.Key), ',')
+	} else if m.HasKey() {
 		dst = append(appendString(append(dst, `"key":`...), m.Key), ',')
 	}
-	if len(m.Headers) > 0 {
+	if m.Flags&HeaderList != 0 {
+		dst = appendHeaderList(dst, m.Headers)
+	} else if len(m.Headers) > 0 {
 		dst = append(dst, `"headers":{`...)
 		for _, h := range m.Headers {
 			dst = append(appendString(append(appendString(dst, h.Name), ':'), h.Value), ',')
@@ -105,15 +109,44 @@ func AppendFields(dst []byte, m *Message) []byte {
 	if m.Priority > 0 {
 		dst = append(strconv.AppendUint(append(dst, `"priority":`...), uint64(m.Priority), 10), ',')
 	}
-	if m.TimestampMs != 0 {
+	if m.TimestampMs != 0 || m.Flags&ZeroTimestamp != 0 {
 		dst = append(AppendTime(append(dst, `"timestamp":`...), m.TimestampMs), ',')
 	}
-	if utf8.Valid(m.Value) {
-		dst = appendString(append(dst, `"value":`...), m.Value)
-	} else {
-		dst = append(base64.StdEncoding.AppendEncode(append(dst, `"base64":"`...), m.Value), '"')
+	return append(appendValue(dst, m.Value, m.Flags&NullValue != 0), "}\n"...)
+}
+
+func appendValue(dst, value []byte, null bool) []byte {
+	switch {
+	case null:
+		return append(dst, `"value":null`...)
+	case utf8.Valid(value):
+		return appendString(append(dst, `"value":`...), value)
 	}
-	return append(dst, "}\n"...)
+	return appendBase64(append(dst, `"base64":`...), value)
+}
+
+func appendBase64(dst, b []byte) []byte {
+	return append(base64.StdEncoding.AppendEncode(append(dst, '"'), b), '"')
+}
+
+// appendHeaderList appends "headers" with the last value of each name, if that is text, and "header_list" with all.
+func appendHeaderList(dst []byte, headers []Header) []byte {
+	last := make(map[string]int, len(headers))
+	for i, h := range headers {
+		last[h.Name] = i
+	}
+	dst = append(dst, `"headers":{`...)
+	for i, h := range headers {
+		if last[h.Name] == i && h.isText() {
+			dst = append(appendString(append(appendString(dst, h.Name), ':'), h.Value), ',')
+		}
+	}
+	dst = append(bytes.TrimSuffix(dst, []byte{','}), `},"header_list":[`...)
+	for _, h := range headers {
+		dst = append(appendString(append(dst, `{"name":`...), h.Name), ',')
+		dst = append(appendValue(dst, []byte(h.Value), h.Null), "},"...)
+	}
+	return append(bytes.TrimSuffix(dst, []byte{','}), "],"...)
 }
 
 // AppendTime appends Unix milliseconds as a JSON string of RFC 3339.

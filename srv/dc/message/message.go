@@ -17,6 +17,7 @@ type Message struct {
 	Headers     []Header
 	Priority    uint8 // up to dc.MaxTopicPriority; higher is delivered first
 	TimestampMs int64 // the publisher's own, Unix milliseconds; 0: none
+	Flags       Flags
 
 	// Given by the log.
 	Partition uint32
@@ -25,7 +26,10 @@ type Message struct {
 }
 
 // A Header is a name and a text that travel with a message.
-type Header struct{ Name, Value string }
+type Header struct {
+	Name, Value string
+	Null        bool // it has no value, not even an empty one; needs the flag HeaderList
+}
 
 // Check refuses a message that is beyond a limit (dc.TooLarge) or cannot stand in a file of framing f (dc.Invalid).
 func (m *Message) Check(f Framing) error {

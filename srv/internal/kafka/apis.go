@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"missingos/srv/dc"
 )
 
 // An api is a kind of request. All its versions from 0 on are advertised, because librdkafka infers features from the
@@ -39,6 +41,10 @@ func apis() map[kmsg.Key]api {
 		kmsg.DescribeConfigs:  {newest: 2, handle: handler((*conn).describeConfigs)},
 
 		// Messages. Produce must stay below version 9: see countPartitions.
+		kmsg.Produce:        {newest: 8, handle: handler((*conn).produce)},
+		kmsg.InitProducerID: {newest: 1, handle: handler((*conn).initProducerID)},
+		kmsg.Fetch:          {newest: 11, handle: handler((*conn).fetch), waits: dc.MaxKafkaFetchWait},
+		kmsg.ListOffsets:    {newest: 5, handle: handler((*conn).listOffsets)},
 
 		// Consumer groups.
 	}

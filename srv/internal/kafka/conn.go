@@ -27,6 +27,7 @@ type conn struct {
 	clientID string // of the present request
 	// closing, if a handler sets it, is why the connection ends after the response.
 	closing error
+	fetched int64 // what the present response holds of Server.fetchMemory
 }
 
 // decodedPerByte is about how much memory kmsg takes for each byte of a request that consists of empty items.
@@ -53,6 +54,7 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn) {
 		if err := c.serveRequest(ctx); err != nil {
 			c.closing = err
 		}
+		c.releaseFetched()
 	}
 	if _, broken := errors.AsType[net.Error](c.closing); !broken && ctx.Err() == nil {
 		s.cfg.Log.Info("closing a connection of a Kafka client", "from", nc.RemoteAddr().String(),

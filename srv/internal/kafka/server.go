@@ -48,11 +48,17 @@ type Server struct {
 	cfg    Config
 	apis   map[kmsg.Key]api
 	memory *semaphore.Weighted // of requests
+
+	decompressionMemory, fetchMemory *semaphore.Weighted
 }
 
 // New makes a server, which costs nothing until it serves.
 func New(cfg Config) *Server {
-	return &Server{cfg: cfg, apis: apis(), memory: semaphore.NewWeighted(dc.MaxKafkaRequestMemory)}
+	return &Server{
+		cfg: cfg, apis: apis(), memory: semaphore.NewWeighted(dc.MaxKafkaRequestMemory),
+		decompressionMemory: semaphore.NewWeighted(dc.MaxKafkaDecompressionMemory),
+		fetchMemory:         semaphore.NewWeighted(dc.MaxKafkaFetchMemory),
+	}
 }
 
 // acceptDelay is the pause after a failure to accept, as when the daemon has no descriptor left.

@@ -14,6 +14,7 @@ import (
 const (
 	seenID = iota
 	seenProducer
+	seenSequences // see sequences.go
 )
 
 // A seen is what is remembered of an id or a producer.

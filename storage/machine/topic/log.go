@@ -30,6 +30,9 @@ type Mark struct {
 	urgent      uint64 // records with a priority before it
 	segment, at uint64
 	index       uint64 // no row of the index before this one is of use from here on
+
+	// latestMs is not among the fields, and is set only in Log.Next and in the index. See timestamps.go.
+	latestMs uint64
 }
 
 func (m *Mark) fields() fields {
@@ -40,7 +43,7 @@ func (m *Mark) fields() fields {
 func (m Mark) Encode() []byte { return m.fields().append(nil) }
 
 func decodeMark(b []byte) (m Mark) {
-	m.fields().take(b)
+	fields{&m.latestMs}.take(m.fields().take(b))
 	return m
 }
 
@@ -71,6 +74,7 @@ type Log struct {
 	ID          uint64 // 0: it has never had a record
 	First, Next Mark
 	indexed     uint64 // StoredBytes of the last mark of the index
+	timedFrom   uint64 // one more than the offset from which timestamps are indexed; 0: they are not
 }
 
 func (l *Log) appendFields(f fields) fields {
@@ -95,8 +99,9 @@ func (s *step) appendRecord(l *Log, set *command.TopicSettings, offset, timeMs u
 	if next.StoredBytes >= l.indexed+indexBytes {
 		l.indexed = next.StoredBytes
 		next.index++
-		next.fields().store(s, key(rowIndex, l.ID, next.index-1))
+		next.fields().with(&next.latestMs).store(s, key(rowIndex, l.ID, next.index-1))
 	}
+	s.noteTimestamps(l, timeMs, b)
 	r := Record{Offset: offset, TimeMs: timeMs}
 	r.Head, _ = batch.ReadHead(b)
 	end := s.Append(segment.ID{Log: l.ID, Number: next.segment}, fields{&offset, &timeMs}.append(nil), b)

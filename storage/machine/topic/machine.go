@@ -51,7 +51,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	case legacy.Version:
 		return legacy.Apply(tx, body)
 	case Version:
-		return (&step{Tx: tx, group: c.Group, topic: c.Topic}).run(c)
+		return (&step{Tx: tx, group: c.Group, topic: c.Topic, indexTimestamps: c.IndexTimestamps}).run(c)
 	}
 	panic(fmt.Sprintf("topic: command version %d, this program knows %d", c.Version, Version))
 }
@@ -63,6 +63,8 @@ type step struct {
 	topic  uint64
 	parcel bool // another group has decided it: it is neither checked again nor passed on
 	result command.TopicResult
+
+	indexTimestamps bool // see timestamps.go
 }
 
 func (s *step) now() uint64 { return uint64(s.Clock()) }
@@ -70,7 +72,11 @@ func (s *step) now() uint64 { return uint64(s.Clock()) }
 func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Publish:
-		err = s.publish(op.Publish, c.Quotas)
+		if c.Sequence != nil {
+			err = s.publishInSequence(op.Publish, c.Sequence, c.Quotas)
+		} else {
+			err = s.publish(op.Publish, c.Quotas)
+		}
 	case *command.TopicCommand_Set:
 		err = s.set(op.Set)
 	case *command.TopicCommand_Drop:

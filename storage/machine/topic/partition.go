@@ -22,19 +22,19 @@ type Partition struct {
 }
 
 func (p *Partition) fields() fields {
-	f := append(make(fields, 0, 65), &p.First, &p.Delayed, &p.Compactions, &p.CompactedByte, &p.urgentEnd)
+	f := append(make(fields, 0, 71), &p.First, &p.Delayed, &p.Compactions, &p.CompactedByte, &p.urgentEnd)
 	return p.draft.appendFields(p.Clean.appendFields(p.Head.appendFields(f)))
 }
 
 // ReadPartition reads one; one that nobody has used is empty. Whether its topic lives is for [State] to say.
 func ReadPartition(rd storage.Reader, topic uint64, partition uint32) *Partition {
 	p := &Partition{}
-	p.fields().load(rd, key(rowPartition, topic, uint64(partition)))
+	append(p.fields(), p.timestampFields()...).load(rd, key(rowPartition, topic, uint64(partition)))
 	return p
 }
 
 func (s *step) storePartition(topic uint64, partition uint32, p *Partition) {
-	p.fields().store(s, key(rowPartition, topic, uint64(partition)))
+	p.fields().with(p.timestampFields()...).store(s, key(rowPartition, topic, uint64(partition)))
 }
 
 // Next is the offset that the next message will get.

@@ -18,7 +18,7 @@ const (
 	rowPartition = 'P' // topic, partition: Partition
 	rowIndex     = 'I' // log, number: Mark
 	rowDelayed   = 'D' // topic, number: command.TopicPart
-	rowSeen      = 'N' // topic, seenID or seenProducer, name: seen
+	rowSeen      = 'N' // topic, seenID or seenProducer, name: seen; or topic, seenSequences, ...: producerSet
 	rowGroup     = 'G' // topic, name: command.TopicGroup
 	rowFlights   = 'F' // topic, consumer group, partition, epoch, page: Flights
 	rowTimer     = 'W' // time, the key of a row: nothing

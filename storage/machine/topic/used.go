@@ -30,7 +30,7 @@ func Partitions(rd storage.Reader, topic uint64) map[uint32]*Partition {
 		_, rest := splitKey(k)
 		number, _, _ := tuple.TakeUint(rest)
 		p := &Partition{}
-		p.fields().take(v)
+		append(p.fields(), p.timestampFields()...).take(v)
 		all[uint32(number)] = p
 	}
 	return all

@@ -1,0 +1,16 @@
+package dc
+
+import "time"
+
+// Limits of producing and fetching through Kafka's protocol.
+const (
+	MaxKafkaBatchBytes          = 8 * MiB   // the records of one batch, decompressed
+	MaxKafkaDecompressedBytes   = 64 * MiB  // of one request; the client must send further batches again
+	MaxKafkaDecompressionMemory = 256 * MiB // of one node; further batches wait
+
+	MaxKafkaFetchBytes  = 16 * MiB  // the records of one response
+	MaxKafkaFetchMemory = 256 * MiB // of one node; responses get smaller, or wait
+	MaxKafkaFetchWait   = 30 * time.Second
+
+	MaxKafkaProducers = 8192 // of one user that a partition remembers, each until it is silent for TopicProducerAge
+)

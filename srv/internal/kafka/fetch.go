@@ -1,0 +1,167 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+	"missingos/srv/internal/kafka/records"
+)
+
+const (
+	// firstFetchVersion is the first whose clients know record batches.
+	firstFetchVersion = 4
+	// pageBytes bounds what one read of a partition adds to a response. It is more than the largest message.
+	pageBytes = 2 * dc.MiB
+	// heldPerByte is the memory for a byte of a response: in its partition's buffer, and encoded.
+	heldPerByte = 2
+	// pageMemory is the most that a read takes: the stored batches, one of them opened, and the result.
+	pageMemory = 4*dc.MiB + heldPerByte*pageBytes
+)
+
+// A fetching is one request to fetch.
+type fetching struct {
+	*conn
+	topics  reading
+	sources []source
+
+	sizeBytes, maxBytes int  // of all records
+	urgent              bool // waiting is of no use: a partition has failed, or has more than fits
+}
+
+// A source is one partition of a request.
+type source struct {
+	topic    *readTopic
+	cursor   client.TopicCursor
+	maxBytes int
+	answer   *kmsg.FetchResponseTopicPartition
+}
+
+// fetch makes no sessions, so every request names all its partitions.
+func (c *conn) fetch(ctx context.Context, r *kmsg.FetchRequest) kmsg.Response {
+	response := kmsg.NewPtrFetchResponse()
+	if r.SessionID != 0 && r.SessionEpoch > 0 {
+		response.ErrorCode = kerr.FetchSessionIDNotFound.Code
+		return response
+	}
+	f := &fetching{conn: c, topics: reading{}, maxBytes: min(int(r.MaxBytes), dc.MaxKafkaFetchBytes)}
+	for _, t := range r.Topics {
+		answers := make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))
+		response.Topics = append(response.Topics, kmsg.FetchResponseTopic{Topic: t.Topic, Partitions: answers})
+		for i, p := range t.Partitions {
+			answers[i] = kmsg.NewFetchResponseTopicPartition()
+			answers[i].Partition, answers[i].HighWatermark, answers[i].RecordBatches = p.Partition, -1, []byte{}
+			if r.Version < firstFetchVersion {
+				answers[i].ErrorCode = kerr.UnsupportedVersion.Code
+				continue
+			}
+			f.sources = append(f.sources, source{
+				topic: f.topics.add(t.Topic, p.Partition), maxBytes: int(p.PartitionMaxBytes), answer: &answers[i],
+				cursor: client.TopicCursor{Partition: uint32(p.Partition), Offset: uint64(p.FetchOffset), Exact: true},
+			})
+		}
+	}
+	waiting, cancel := context.WithTimeout(ctx, min(time.Duration(r.MaxWaitMillis)*time.Millisecond, dc.MaxKafkaFetchWait))
+	defer cancel()
+	for f.read(ctx); f.sizeBytes < int(r.MinBytes) && !f.urgent && len(f.sources) > 0; f.read(ctx) {
+		if f.await(waiting); waiting.Err() != nil {
+			break
+		}
+	}
+	return response
+}
+
+// read adds what the partitions have now to their answers.
+func (f *fetching) read(ctx context.Context) {
+	f.findBounds(ctx, f.topics)
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	for i := range f.sources {
+		s := &f.sources[i]
+		if err := f.readSource(ctx, s); err != nil {
+			f.urgent = true
+			if len(s.answer.RecordBatches) == 0 { // otherwise the next request meets the error
+				s.answer.ErrorCode = readCode(err)
+			}
+		}
+	}
+}
+
+func (f *fetching) readSource(ctx context.Context, s *source) (err error) {
+	b := s.topic.bounds[s.cursor.Partition]
+	if b.Err != nil {
+		return b.Err
+	}
+	if s.cursor.Offset < b.First || s.cursor.Offset > b.Next { // a negative offset has become a large one
+		err = kerr.OffsetOutOfRange
+	}
+	for full := false; err == nil && !full && s.cursor.Offset < b.Next; {
+		full, err = f.readPage(ctx, s, b.Compacted)
+		f.urgent = f.urgent || full
+		b.Next = max(b.Next, s.cursor.Offset)
+	}
+	s.answer.LogStartOffset, s.answer.HighWatermark, s.answer.LastStableOffset = int64(b.First), int64(b.Next), int64(b.Next)
+	return err
+}
+
+// readPage appends one batch to the answer of s. The first message of a response comes whatever its size.
+func (f *fetching) readPage(ctx context.Context, s *source, compacted bool) (full bool, _ error) {
+	buf, first := s.answer.RecordBatches, f.sizeBytes == 0
+	room := min(s.maxBytes-len(buf), f.maxBytes-f.sizeBytes)
+	if first {
+		if f.fetchMemory.Acquire(ctx, pageMemory) != nil {
+			return false, kerr.RequestTimedOut
+		}
+	} else if room < records.HeaderBytes || !f.fetchMemory.TryAcquire(pageMemory) {
+		return true, nil // to wait while it holds memory could be a deadlock
+	}
+	limit := len(buf) + min(room, pageBytes)
+	w := records.NewWriter(buf, s.cursor.Offset, compacted)
+	err := f.cfg.Topics.Scan(ctx, s.topic.d, &s.cursor, max(room, 1), func(m *message.Message) bool {
+		if first {
+			first = false
+			return w.Add(m, math.MaxInt)
+		}
+		full = !w.Add(m, limit)
+		return !full
+	})
+	s.answer.RecordBatches = w.Finish(s.cursor.Offset)
+	added := len(s.answer.RecordBatches) - len(buf)
+	f.sizeBytes += added
+	f.fetched += int64(heldPerByte * added)
+	f.fetchMemory.Release(int64(pageMemory - heldPerByte*added))
+	return full && room <= pageBytes, err
+}
+
+// await returns when a partition has grown or failed, or when ctx ends.
+func (f *fetching) await(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var running sync.WaitGroup
+	for _, t := range f.topics {
+		running.Go(func() {
+			// A leader that has too many waiting readers is asked again by the next request.
+			if err := f.cfg.Topics.AwaitGrowth(ctx, t.d, t.bounds); !errors.Is(err, dc.Busy) {
+				cancel()
+			}
+		})
+	}
+	<-ctx.Done()
+	running.Wait()
+}
+
+// releaseFetched is called when a response has been sent.
+func (c *conn) releaseFetched() {
+	if c.fetched > 0 {
+		c.fetchMemory.Release(c.fetched)
+		c.fetched = 0
+	}
+}

@@ -1,0 +1,89 @@
+package records
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"sync"
+
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/snappy/xerial"
+	"github.com/klauspost/compress/zstd"
+	"github.com/pierrec/lz4/v4"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"missingos/srv/dc"
+)
+
+// The codecs.
+const (
+	codecNone = iota
+	codecGzip
+	codecSnappy
+	codecLZ4
+	codecZstd
+)
+
+// DecompressBytes is the most memory that [Batch.Decompress] uses: a scratch buffer, and then either the result or two
+// blocks of lz4, which have up to 8 MiB each.
+const DecompressBytes = dc.MaxKafkaBatchBytes + 16*dc.MiB
+
+// A scratch has one byte more than a batch may have, which shows that one is too large.
+type scratch [dc.MaxKafkaBatchBytes + 1]byte
+
+var scratches = sync.Pool{New: func() any { return new(scratch) }}
+
+// zstdDecoder uses its output as the window, so the window that a frame claims costs nothing.
+var zstdDecoder = sync.OnceValues(func() (*zstd.Decoder, error) {
+	return zstd.NewReader(nil, zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderConcurrency(0))
+})
+
+// Compressed tells whether the batch needs [Batch.Decompress].
+func (b *Batch) Compressed() bool { return b.Attributes&codecBits != codecNone }
+
+// Decompress replaces the records of a compressed batch. It gives up at dc.MaxKafkaBatchBytes.
+func (b *Batch) Decompress() error {
+	buf := scratches.Get().(*scratch)
+	defer scratches.Put(buf)
+	var plain []byte
+	var err error
+	switch codec := b.Attributes & codecBits; codec {
+	case codecGzip:
+		var r *gzip.Reader
+		if r, err = gzip.NewReader(bytes.NewReader(b.Records)); err == nil {
+			plain, err = fill(buf[:], r)
+		}
+	case codecSnappy: // with or without xerial's framing
+		plain, err = xerial.DecodeCapped(buf[:0], b.Records)
+	case codecLZ4:
+		plain, err = fill(buf[:], lz4.NewReader(bytes.NewReader(b.Records)))
+	case codecZstd:
+		var d *zstd.Decoder
+		if d, err = zstdDecoder(); err == nil {
+			plain, err = d.DecodeAll(b.Records, buf[:0])
+		}
+	default:
+		return refuse(kerr.UnsupportedCompressionType, "there is no compression codec %d", codec)
+	}
+	switch {
+	case len(plain) > dc.MaxKafkaBatchBytes,
+		errors.Is(err, xerial.ErrDstTooSmall), errors.Is(err, zstd.ErrDecoderSizeExceeded):
+		return errTooLarge
+	case err != nil: // the CRC was right, so it is of no use to send it again
+		return refuse(kerr.InvalidRecord, "the batch does not decompress: %v", err)
+	}
+	b.Records, b.Attributes = bytes.Clone(plain), b.Attributes&^codecBits
+	return nil
+}
+
+// fill reads until r ends or buf is full. Unlike io.ReadFull, it tells a short stream from one that is cut off.
+func fill(buf []byte, r io.Reader) (_ []byte, err error) {
+	size := 0
+	for n := 0; err == nil && size < len(buf); size += n {
+		n, err = r.Read(buf[size:])
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return buf[:size], err
+}

@@ -1,0 +1,4 @@
+// Package records reads and writes Kafka's record batches of magic 2
+// (https://kafka.apache.org/documentation/#recordbatch). It converts them from and to [message.Message] one record at a
+// time, and allocates nothing for a record without headers. Its errors wrap Kafka's.
+package records
