@@ -28,7 +28,7 @@ type allocation struct {
 	constraints []jobspec.Constraint
 }
 
-var errNoSuchNodes = errors.New("Requested node configuration is not available") //lint:ignore ST1005 Slurm's text
+var errNoSuchNodes = errors.New("Requested node configuration is not available")
 
 // allocate chooses the least number of nodes on which the request fits while they are idle.
 func (e *Env) allocate(r *request, nodes []node) (*allocation, error) {

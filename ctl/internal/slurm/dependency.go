@@ -92,5 +92,5 @@ func (e *Env) dependencies(ctx context.Context, list string) (after []string, si
 }
 
 func dependencyProblem(format string, args ...any) error {
-	return fmt.Errorf("Job dependency problem: "+format, args...) //lint:ignore ST1005 Slurm's text
+	return fmt.Errorf("Job dependency problem: "+format, args...)
 }

@@ -85,7 +85,7 @@ func sbatch(ctx context.Context, e *Env, args []string) error {
 	j, err := e.submit(ctx, &b.request)
 	switch {
 	case err != nil:
-		return fmt.Errorf("Batch job submission failed: %w", err) //lint:ignore ST1005 Slurm's text
+		return fmt.Errorf("Batch job submission failed: %w", err)
 	case b.parsable:
 		_, err = fmt.Fprintln(e.Stdout, j.id)
 	case !b.quiet:

@@ -59,7 +59,7 @@ func scancel(ctx context.Context, e *Env, args []string) error {
 	case step >= 0:
 		return fmt.Errorf("%s: single steps cannot be cancelled; end their srun", c.ids[step].text)
 	case len(c.ids)+len(c.uids)+len(c.names)+len(c.states)+len(c.partitions)+len(c.accounts) == 0 && !c.mine:
-		return errors.New("No job identification provided") //lint:ignore ST1005 Slurm's text
+		return errors.New("No job identification provided")
 	}
 	// Without ids and users, only root means other users' jobs too.
 	c.mine = c.mine || len(c.ids)+len(c.uids) == 0 && syscall.Getuid() != 0
@@ -81,7 +81,7 @@ func scancel(ctx context.Context, e *Env, args []string) error {
 	}
 	for _, id := range c.ids {
 		if !live[id.text] && c.chatty && !c.quiet {
-			e.report(killError(id.text, errors.New("Invalid job id specified"))) //lint:ignore ST1005 Slurm's text
+			e.report(killError(id.text, errors.New("Invalid job id specified")))
 		}
 	}
 	if ctx.Err() != nil {
@@ -92,9 +92,9 @@ func scancel(ctx context.Context, e *Env, args []string) error {
 
 func killError(id string, err error) error {
 	if err, ok := errors.AsType[*fs.PathError](err); ok && err.Op == "open" && errors.Is(err, fs.ErrPermission) {
-		return killError(id, errors.New("Access/permission denied")) //lint:ignore ST1005 Slurm's text
+		return killError(id, errors.New("Access/permission denied"))
 	}
-	return fmt.Errorf("Kill job error on job id %s: %w", id, err) //lint:ignore ST1005 Slurm's text
+	return fmt.Errorf("Kill job error on job id %s: %w", id, err)
 }
 
 // cancel cancels or signals the elements of a job that the options select.
@@ -142,7 +142,7 @@ func (e *Env) signal(ctx context.Context, c *cancelOptions, chosen []element, wh
 	toScripts, atOnce := c.batch || c.full, whole && j.Array != nil
 	switch {
 	case len(chosen) == 0:
-		return errors.New("Job is pending execution") //lint:ignore ST1005 Slurm's text
+		return errors.New("Job is pending execution")
 	case toScripts && !atOnce && len(chosen) > dc.MaxJobSignals:
 		return fmt.Errorf("signal the scripts of the whole array, or of at most %d jobs (MaxJobSignals)", dc.MaxJobSignals)
 	}

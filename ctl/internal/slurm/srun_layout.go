@@ -38,7 +38,7 @@ type stepLayout struct {
 	required []int // those of them that it must use
 }
 
-var errTooManyCores = errors.New("More processors requested than permitted") //lint:ignore ST1005 Slurm's text
+var errTooManyCores = errors.New("More processors requested than permitted")
 
 // plan lays out a step's ranks in blocks, as evenly as its options allow.
 func (a *jobShare) plan(o *stepOptions) (*stepLayout, error) {
