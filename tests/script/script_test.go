@@ -108,7 +108,9 @@ func (r *scriptRun) need(ts *testscript.TestScript, neg bool, args []string) {
 			r.builds = append(r.builds, name)
 			name = command[0]
 		}
-		need.Program(r.t, name)
+		if !filepath.IsAbs(name) || !exists(name) {
+			need.Program(r.t, name)
+		}
 	}
 }
 

@@ -155,6 +155,7 @@ var sections = []section{
 	{"databases", databases},
 	{"s3", objects},
 	{"topics", topics},
+	{"kafka", kafka},
 	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
 	{"tables", tables},
