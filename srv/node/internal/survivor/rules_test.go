@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 func TestRecoveredPolicyDecidesAsTheCompiledOne(t *testing.T) {
@@ -56,5 +57,17 @@ func TestDamagedRulesDoNotOpenARecoveredCluster(t *testing.T) {
 	}
 	if rules, err := savedRules(dir); err != nil || !rules.GetEnforce() {
 		t.Errorf("got %v, %v; want mode enforce", rules, err)
+	}
+}
+
+func TestAProtocolWhoseLatestSettingsAreLostIsOff(t *testing.T) {
+	known := &dcpb.AuthRules{Protocols: []*dcpb.AuthProtocol{
+		{Name: "same", Revision: 1, On: true}, {Name: "changed", Revision: 2, On: true},
+	}}
+	got := recoveredProtocols([]*command.MetaProtocol{
+		{Name: "same", Revision: 1, On: true}, {Name: "changed", Revision: 1, On: true},
+	}, known)
+	if !got[0].On || got[1].On {
+		t.Errorf("got %v, want that only the first is on", got)
 	}
 }
