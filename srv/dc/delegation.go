@@ -33,9 +33,9 @@ const (
 	MaxCertificateNames = 32
 )
 
-// PasswordLogin is the Delegation.Login of the clients of foreign protocols. No login of a node has this id. The node
-// that the client is connected to confirms the password, and such a principal never administers anything.
-const PasswordLogin = 1
+// PasswordLogin is the Delegation.Login of the clients of foreign protocols. The ids of a node's logins are larger. The
+// node that the client is connected to confirms the password, and such a principal never administers anything.
+const PasswordLogin = 1 << 39
 
 // A Delegation says by what right a node speaks for a principal. It is shared and must not be changed.
 type Delegation struct {
