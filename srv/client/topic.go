@@ -38,8 +38,9 @@ type TopicReplicas interface {
 // Topics is the front of /dc/topics: logs of messages and their consumer groups. It is safe for concurrent use.
 type Topics struct {
 	// These may be set before the first call.
-	Nearby TopicReplicas // is asked first by Read
-	Runs   func() error  // says why deliveries cannot be settled by runs yet; nil: they can
+	Nearby  TopicReplicas // is asked first by Read
+	Leaders TopicLeaders  // is needed for Coordinate
+	Runs    func() error  // says why deliveries cannot be settled by runs yet; nil: they can
 
 	c         *Client
 	meta      TopicDescriptors

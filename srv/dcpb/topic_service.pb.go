@@ -86,7 +86,7 @@ func (x TopicSettleRequest_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TopicSettleRequest_Outcome.Descriptor instead.
 func (TopicSettleRequest_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{20, 0}
+	return file_topic_service_proto_rawDescGZIP(), []int{22, 0}
 }
 
 // TopicRef names a topic and the version of its settings that the caller knows; with another the answer is dc.Conflict.
@@ -873,6 +873,7 @@ type TopicGroupsRequest struct {
 	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
 	After         string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
 	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	OnlyKafka     bool                   `protobuf:"varint,50,opt,name=only_kafka,json=onlyKafka,proto3" json:"only_kafka,omitempty"` // those that Kafka's clients use; format 0.13
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -935,6 +936,13 @@ func (x *TopicGroupsRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *TopicGroupsRequest) GetOnlyKafka() bool {
+	if x != nil {
+		return x.OnlyKafka
+	}
+	return false
+}
+
 type TopicGroupsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
@@ -979,6 +987,118 @@ func (x *TopicGroupsReply) GetNames() []string {
 	return nil
 }
 
+type TopicOffsetsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic         *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	AsMember      bool                   `protobuf:"varint,4,opt,name=as_member,json=asMember,proto3" json:"as_member,omitempty"` // the caller needs the rights to consume and to commit
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicOffsetsRequest) Reset() {
+	*x = TopicOffsetsRequest{}
+	mi := &file_topic_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicOffsetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicOffsetsRequest) ProtoMessage() {}
+
+func (x *TopicOffsetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicOffsetsRequest.ProtoReflect.Descriptor instead.
+func (*TopicOffsetsRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *TopicOffsetsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicOffsetsRequest) GetTopic() *TopicRef {
+	if x != nil {
+		return x.Topic
+	}
+	return nil
+}
+
+func (x *TopicOffsetsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *TopicOffsetsRequest) GetAsMember() bool {
+	if x != nil {
+		return x.AsMember
+	}
+	return false
+}
+
+type TopicOffsetsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offsets       []*command.TopicOffset `protobuf:"bytes,1,rep,name=offsets,proto3" json:"offsets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicOffsetsReply) Reset() {
+	*x = TopicOffsetsReply{}
+	mi := &file_topic_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicOffsetsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicOffsetsReply) ProtoMessage() {}
+
+func (x *TopicOffsetsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicOffsetsReply.ProtoReflect.Descriptor instead.
+func (*TopicOffsetsReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *TopicOffsetsReply) GetOffsets() []*command.TopicOffset {
+	if x != nil {
+		return x.Offsets
+	}
+	return nil
+}
+
 type TopicGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -992,7 +1112,7 @@ type TopicGroupRequest struct {
 
 func (x *TopicGroupRequest) Reset() {
 	*x = TopicGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[12]
+	mi := &file_topic_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1124,7 @@ func (x *TopicGroupRequest) String() string {
 func (*TopicGroupRequest) ProtoMessage() {}
 
 func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[12]
+	mi := &file_topic_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1137,7 @@ func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupRequest.ProtoReflect.Descriptor instead.
 func (*TopicGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{12}
+	return file_topic_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicGroupRequest) GetHeader() *Header {
@@ -1071,7 +1191,7 @@ type TopicGroupReply struct {
 
 func (x *TopicGroupReply) Reset() {
 	*x = TopicGroupReply{}
-	mi := &file_topic_service_proto_msgTypes[13]
+	mi := &file_topic_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1203,7 @@ func (x *TopicGroupReply) String() string {
 func (*TopicGroupReply) ProtoMessage() {}
 
 func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[13]
+	mi := &file_topic_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1216,7 @@ func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupReply.ProtoReflect.Descriptor instead.
 func (*TopicGroupReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{13}
+	return file_topic_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicGroupReply) GetPartitions() []*TopicStanding {
@@ -1168,7 +1288,7 @@ type TopicStanding struct {
 
 func (x *TopicStanding) Reset() {
 	*x = TopicStanding{}
-	mi := &file_topic_service_proto_msgTypes[14]
+	mi := &file_topic_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1300,7 @@ func (x *TopicStanding) String() string {
 func (*TopicStanding) ProtoMessage() {}
 
 func (x *TopicStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[14]
+	mi := &file_topic_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1313,7 @@ func (x *TopicStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStanding.ProtoReflect.Descriptor instead.
 func (*TopicStanding) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{14}
+	return file_topic_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TopicStanding) GetPartition() uint32 {
@@ -1239,7 +1359,7 @@ type TopicMember struct {
 
 func (x *TopicMember) Reset() {
 	*x = TopicMember{}
-	mi := &file_topic_service_proto_msgTypes[15]
+	mi := &file_topic_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1371,7 @@ func (x *TopicMember) String() string {
 func (*TopicMember) ProtoMessage() {}
 
 func (x *TopicMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[15]
+	mi := &file_topic_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1384,7 @@ func (x *TopicMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMember.ProtoReflect.Descriptor instead.
 func (*TopicMember) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{15}
+	return file_topic_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicMember) GetReader() uint64 {
@@ -1329,7 +1449,7 @@ type TopicLease struct {
 
 func (x *TopicLease) Reset() {
 	*x = TopicLease{}
-	mi := &file_topic_service_proto_msgTypes[16]
+	mi := &file_topic_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1461,7 @@ func (x *TopicLease) String() string {
 func (*TopicLease) ProtoMessage() {}
 
 func (x *TopicLease) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[16]
+	mi := &file_topic_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1474,7 @@ func (x *TopicLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicLease.ProtoReflect.Descriptor instead.
 func (*TopicLease) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{16}
+	return file_topic_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicLease) GetPartition() uint32 {
@@ -1406,7 +1526,7 @@ type TopicTakeRequest struct {
 
 func (x *TopicTakeRequest) Reset() {
 	*x = TopicTakeRequest{}
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1538,7 @@ func (x *TopicTakeRequest) String() string {
 func (*TopicTakeRequest) ProtoMessage() {}
 
 func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[17]
+	mi := &file_topic_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1551,7 @@ func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeRequest.ProtoReflect.Descriptor instead.
 func (*TopicTakeRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{17}
+	return file_topic_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicTakeRequest) GetHeader() *Header {
@@ -1524,7 +1644,7 @@ type TopicTakeReply struct {
 
 func (x *TopicTakeReply) Reset() {
 	*x = TopicTakeReply{}
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1656,7 @@ func (x *TopicTakeReply) String() string {
 func (*TopicTakeReply) ProtoMessage() {}
 
 func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[18]
+	mi := &file_topic_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1669,7 @@ func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTakeReply.ProtoReflect.Descriptor instead.
 func (*TopicTakeReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{18}
+	return file_topic_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
@@ -1592,7 +1712,7 @@ type TopicDelivered struct {
 
 func (x *TopicDelivered) Reset() {
 	*x = TopicDelivered{}
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1724,7 @@ func (x *TopicDelivered) String() string {
 func (*TopicDelivered) ProtoMessage() {}
 
 func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[19]
+	mi := &file_topic_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1737,7 @@ func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDelivered.ProtoReflect.Descriptor instead.
 func (*TopicDelivered) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{19}
+	return file_topic_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicDelivered) GetId() *TopicLease {
@@ -1664,7 +1784,7 @@ type TopicSettleRequest struct {
 
 func (x *TopicSettleRequest) Reset() {
 	*x = TopicSettleRequest{}
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1796,7 @@ func (x *TopicSettleRequest) String() string {
 func (*TopicSettleRequest) ProtoMessage() {}
 
 func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1809,7 @@ func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleRequest.ProtoReflect.Descriptor instead.
 func (*TopicSettleRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{20}
+	return file_topic_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicSettleRequest) GetHeader() *Header {
@@ -1756,7 +1876,7 @@ type TopicSettleReply struct {
 
 func (x *TopicSettleReply) Reset() {
 	*x = TopicSettleReply{}
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1888,7 @@ func (x *TopicSettleReply) String() string {
 func (*TopicSettleReply) ProtoMessage() {}
 
 func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1901,7 @@ func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSettleReply.ProtoReflect.Descriptor instead.
 func (*TopicSettleReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{21}
+	return file_topic_service_proto_rawDescGZIP(), []int{23}
 }
 
 type TopicWaitReply struct {
@@ -1793,7 +1913,7 @@ type TopicWaitReply struct {
 
 func (x *TopicWaitReply) Reset() {
 	*x = TopicWaitReply{}
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1925,7 @@ func (x *TopicWaitReply) String() string {
 func (*TopicWaitReply) ProtoMessage() {}
 
 func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[22]
+	mi := &file_topic_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1938,7 @@ func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicWaitReply.ProtoReflect.Descriptor instead.
 func (*TopicWaitReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{22}
+	return file_topic_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicWaitReply) GetReady() bool {
@@ -1903,14 +2023,23 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x04byte\x18\x02 \x01(\x04R\x04byte\x12\x1f\n" +
 	"\vnext_offset\x18\x03 \x01(\x04R\n" +
 	"nextOffset\x12\x18\n" +
-	"\askipped\x18( \x01(\bR\askipped\"}\n" +
+	"\askipped\x18( \x01(\bR\askipped\"\x9c\x01\n" +
 	"\x12TopicGroupsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
-	"\x05limit\x18\x04 \x01(\rR\x05limit\"(\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1d\n" +
+	"\n" +
+	"only_kafka\x182 \x01(\bR\tonlyKafka\"(\n" +
 	"\x10TopicGroupsReply\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xa9\x01\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\x96\x01\n" +
+	"\x13TopicOffsetsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
+	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1b\n" +
+	"\tas_member\x18\x04 \x01(\bR\basMember\"I\n" +
+	"\x11TopicOffsetsReply\x124\n" +
+	"\aoffsets\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\"\xa9\x01\n" +
 	"\x11TopicGroupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
@@ -1993,7 +2122,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x10OUTCOME_POSTPONE\x10\a\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
-	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfa\x05\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready2\xbb\x06\n" +
 	"\x06Topics\x12?\n" +
 	"\x06Change\x12\x19.dc.v1.TopicChangeRequest\x1a\x1a.dc.command.v1.TopicResult\x12A\n" +
 	"\aReceipt\x12\x1a.dc.v1.TopicReceiptRequest\x1a\x1a.dc.command.v1.TopicResult\x12?\n" +
@@ -2003,7 +2132,8 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x06Follow\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply0\x01\x12<\n" +
 	"\x06Groups\x12\x19.dc.v1.TopicGroupsRequest\x1a\x17.dc.v1.TopicGroupsReply\x12L\n" +
 	"\rGroupSettings\x12\x18.dc.v1.TopicGroupRequest\x1a!.dc.command.v1.TopicGroupSettings\x12=\n" +
-	"\tGroupStat\x12\x18.dc.v1.TopicGroupRequest\x1a\x16.dc.v1.TopicGroupReply\x126\n" +
+	"\tGroupStat\x12\x18.dc.v1.TopicGroupRequest\x1a\x16.dc.v1.TopicGroupReply\x12?\n" +
+	"\aOffsets\x12\x1a.dc.v1.TopicOffsetsRequest\x1a\x18.dc.v1.TopicOffsetsReply\x126\n" +
 	"\x04Take\x12\x17.dc.v1.TopicTakeRequest\x1a\x15.dc.v1.TopicTakeReply\x12<\n" +
 	"\x06Settle\x12\x19.dc.v1.TopicSettleRequest\x1a\x17.dc.v1.TopicSettleReply\x129\n" +
 	"\x04Wait\x12\x18.dc.v1.TopicGroupRequest\x1a\x15.dc.v1.TopicWaitReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
@@ -2021,7 +2151,7 @@ func file_topic_service_proto_rawDescGZIP() []byte {
 }
 
 var file_topic_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_topic_service_proto_goTypes = []any{
 	(TopicSettleRequest_Outcome)(0),    // 0: dc.v1.TopicSettleRequest.Outcome
 	(*TopicRef)(nil),                   // 1: dc.v1.TopicRef
@@ -2036,84 +2166,92 @@ var file_topic_service_proto_goTypes = []any{
 	(*TopicFetchReply)(nil),            // 10: dc.v1.TopicFetchReply
 	(*TopicGroupsRequest)(nil),         // 11: dc.v1.TopicGroupsRequest
 	(*TopicGroupsReply)(nil),           // 12: dc.v1.TopicGroupsReply
-	(*TopicGroupRequest)(nil),          // 13: dc.v1.TopicGroupRequest
-	(*TopicGroupReply)(nil),            // 14: dc.v1.TopicGroupReply
-	(*TopicStanding)(nil),              // 15: dc.v1.TopicStanding
-	(*TopicMember)(nil),                // 16: dc.v1.TopicMember
-	(*TopicLease)(nil),                 // 17: dc.v1.TopicLease
-	(*TopicTakeRequest)(nil),           // 18: dc.v1.TopicTakeRequest
-	(*TopicTakeReply)(nil),             // 19: dc.v1.TopicTakeReply
-	(*TopicDelivered)(nil),             // 20: dc.v1.TopicDelivered
-	(*TopicSettleRequest)(nil),         // 21: dc.v1.TopicSettleRequest
-	(*TopicSettleReply)(nil),           // 22: dc.v1.TopicSettleReply
-	(*TopicWaitReply)(nil),             // 23: dc.v1.TopicWaitReply
-	(*Header)(nil),                     // 24: dc.v1.Header
-	(*command.TopicCommand)(nil),       // 25: dc.command.v1.TopicCommand
-	(*command.TopicTicket)(nil),        // 26: dc.command.v1.TopicTicket
-	(*command.TopicDeliver)(nil),       // 27: dc.command.v1.TopicDeliver
-	(*command.TopicCursor)(nil),        // 28: dc.command.v1.TopicCursor
-	(*command.TopicState)(nil),         // 29: dc.command.v1.TopicState
-	(*command.TopicGroupSettings)(nil), // 30: dc.command.v1.TopicGroupSettings
-	(*command.TopicRecord)(nil),        // 31: dc.command.v1.TopicRecord
-	(*command.TopicResult)(nil),        // 32: dc.command.v1.TopicResult
+	(*TopicOffsetsRequest)(nil),        // 13: dc.v1.TopicOffsetsRequest
+	(*TopicOffsetsReply)(nil),          // 14: dc.v1.TopicOffsetsReply
+	(*TopicGroupRequest)(nil),          // 15: dc.v1.TopicGroupRequest
+	(*TopicGroupReply)(nil),            // 16: dc.v1.TopicGroupReply
+	(*TopicStanding)(nil),              // 17: dc.v1.TopicStanding
+	(*TopicMember)(nil),                // 18: dc.v1.TopicMember
+	(*TopicLease)(nil),                 // 19: dc.v1.TopicLease
+	(*TopicTakeRequest)(nil),           // 20: dc.v1.TopicTakeRequest
+	(*TopicTakeReply)(nil),             // 21: dc.v1.TopicTakeReply
+	(*TopicDelivered)(nil),             // 22: dc.v1.TopicDelivered
+	(*TopicSettleRequest)(nil),         // 23: dc.v1.TopicSettleRequest
+	(*TopicSettleReply)(nil),           // 24: dc.v1.TopicSettleReply
+	(*TopicWaitReply)(nil),             // 25: dc.v1.TopicWaitReply
+	(*Header)(nil),                     // 26: dc.v1.Header
+	(*command.TopicCommand)(nil),       // 27: dc.command.v1.TopicCommand
+	(*command.TopicTicket)(nil),        // 28: dc.command.v1.TopicTicket
+	(*command.TopicDeliver)(nil),       // 29: dc.command.v1.TopicDeliver
+	(*command.TopicCursor)(nil),        // 30: dc.command.v1.TopicCursor
+	(*command.TopicState)(nil),         // 31: dc.command.v1.TopicState
+	(*command.TopicGroupSettings)(nil), // 32: dc.command.v1.TopicGroupSettings
+	(*command.TopicRecord)(nil),        // 33: dc.command.v1.TopicRecord
+	(*command.TopicOffset)(nil),        // 34: dc.command.v1.TopicOffset
+	(*command.TopicResult)(nil),        // 35: dc.command.v1.TopicResult
 }
 var file_topic_service_proto_depIdxs = []int32{
-	24, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
-	25, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
-	24, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
-	26, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
-	24, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
-	27, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
-	24, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
-	28, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
-	29, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
+	26, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
+	27, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
+	26, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
+	28, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
+	26, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
+	29, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
+	26, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
+	30, // 7: dc.v1.TopicStatRequest.await:type_name -> dc.command.v1.TopicCursor
+	31, // 8: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
 	8,  // 9: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
-	30, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
-	24, // 11: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	32, // 10: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
+	26, // 11: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
 	1,  // 12: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
-	31, // 13: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
-	24, // 14: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	24, // 15: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	1,  // 16: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
-	15, // 17: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
-	16, // 18: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
-	24, // 19: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	1,  // 20: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
-	17, // 21: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	20, // 22: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	17, // 23: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	24, // 24: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	17, // 25: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 26: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	2,  // 27: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
-	3,  // 28: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
-	4,  // 29: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
-	6,  // 30: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
-	9,  // 31: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
-	9,  // 32: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
-	11, // 33: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
-	13, // 34: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
-	13, // 35: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	18, // 36: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
-	21, // 37: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
-	13, // 38: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
-	32, // 39: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
-	32, // 40: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
-	5,  // 41: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
-	7,  // 42: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
-	10, // 43: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
-	10, // 44: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
-	12, // 45: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
-	30, // 46: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
-	14, // 47: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
-	19, // 48: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
-	22, // 49: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
-	23, // 50: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
-	39, // [39:51] is the sub-list for method output_type
-	27, // [27:39] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	33, // 13: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	26, // 14: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	26, // 15: dc.v1.TopicOffsetsRequest.header:type_name -> dc.v1.Header
+	1,  // 16: dc.v1.TopicOffsetsRequest.topic:type_name -> dc.v1.TopicRef
+	34, // 17: dc.v1.TopicOffsetsReply.offsets:type_name -> dc.command.v1.TopicOffset
+	26, // 18: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 19: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	17, // 20: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	18, // 21: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	26, // 22: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 23: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	19, // 24: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	22, // 25: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	19, // 26: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	26, // 27: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	19, // 28: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 29: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 30: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 31: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 32: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 33: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	9,  // 34: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	9,  // 35: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	11, // 36: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	15, // 37: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	15, // 38: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	13, // 39: dc.v1.Topics.Offsets:input_type -> dc.v1.TopicOffsetsRequest
+	20, // 40: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	23, // 41: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	15, // 42: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	35, // 43: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	35, // 44: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 45: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 46: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 47: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	10, // 48: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	12, // 49: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	32, // 50: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	16, // 51: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	14, // 52: dc.v1.Topics.Offsets:output_type -> dc.v1.TopicOffsetsReply
+	21, // 53: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	24, // 54: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	25, // 55: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	43, // [43:56] is the sub-list for method output_type
+	30, // [30:43] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }
@@ -2133,7 +2271,7 @@ func file_topic_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_service_proto_rawDesc), len(file_topic_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   23,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ const (
 	Topics_Groups_FullMethodName        = "/dc.v1.Topics/Groups"
 	Topics_GroupSettings_FullMethodName = "/dc.v1.Topics/GroupSettings"
 	Topics_GroupStat_FullMethodName     = "/dc.v1.Topics/GroupStat"
+	Topics_Offsets_FullMethodName       = "/dc.v1.Topics/Offsets"
 	Topics_Take_FullMethodName          = "/dc.v1.Topics/Take"
 	Topics_Settle_FullMethodName        = "/dc.v1.Topics/Settle"
 	Topics_Wait_FullMethodName          = "/dc.v1.Topics/Wait"
@@ -54,6 +55,8 @@ type TopicsClient interface {
 	Groups(ctx context.Context, in *TopicGroupsRequest, opts ...grpc.CallOption) (*TopicGroupsReply, error)
 	GroupSettings(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*command.TopicGroupSettings, error)
 	GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error)
+	// Offsets gives what Kafka's clients have committed. It needs the format of 0.13.
+	Offsets(ctx context.Context, in *TopicOffsetsRequest, opts ...grpc.CallOption) (*TopicOffsetsReply, error)
 	Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error)
 	Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicSettleReply, error)
 	// Wait sends signs of life until it is this reader's turn for a message.
@@ -167,6 +170,16 @@ func (c *topicsClient) GroupStat(ctx context.Context, in *TopicGroupRequest, opt
 	return out, nil
 }
 
+func (c *topicsClient) Offsets(ctx context.Context, in *TopicOffsetsRequest, opts ...grpc.CallOption) (*TopicOffsetsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopicOffsetsReply)
+	err := c.cc.Invoke(ctx, Topics_Offsets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *topicsClient) Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicTakeReply)
@@ -224,6 +237,8 @@ type TopicsServer interface {
 	Groups(context.Context, *TopicGroupsRequest) (*TopicGroupsReply, error)
 	GroupSettings(context.Context, *TopicGroupRequest) (*command.TopicGroupSettings, error)
 	GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error)
+	// Offsets gives what Kafka's clients have committed. It needs the format of 0.13.
+	Offsets(context.Context, *TopicOffsetsRequest) (*TopicOffsetsReply, error)
 	Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error)
 	Settle(context.Context, *TopicSettleRequest) (*TopicSettleReply, error)
 	// Wait sends signs of life until it is this reader's turn for a message.
@@ -264,6 +279,9 @@ func (UnimplementedTopicsServer) GroupSettings(context.Context, *TopicGroupReque
 }
 func (UnimplementedTopicsServer) GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GroupStat not implemented")
+}
+func (UnimplementedTopicsServer) Offsets(context.Context, *TopicOffsetsRequest) (*TopicOffsetsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Offsets not implemented")
 }
 func (UnimplementedTopicsServer) Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Take not implemented")
@@ -450,6 +468,24 @@ func _Topics_GroupStat_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Topics_Offsets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicOffsetsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Offsets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Offsets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Offsets(ctx, req.(*TopicOffsetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Topics_Take_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicTakeRequest)
 	if err := dec(in); err != nil {
@@ -535,6 +571,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GroupStat",
 			Handler:    _Topics_GroupStat_Handler,
+		},
+		{
+			MethodName: "Offsets",
+			Handler:    _Topics_Offsets_Handler,
 		},
 		{
 			MethodName: "Take",

@@ -19,7 +19,10 @@ import (
 func (s *Service) Groups(ctx context.Context, r *dcpb.TopicGroupsRequest) (*dcpb.TopicGroupsReply, error) {
 	out := &dcpb.TopicGroupsReply{}
 	return out, s.view(ctx, r.Header, r.Topic, func(rd storage.Reader, _ *command.TopicState) error {
-		for name := range topic.Groups(rd, r.Topic, r.After) {
+		for name, g := range topic.Groups(rd, r.Topic, r.After) {
+			if r.OnlyKafka && g.Fence == nil {
+				continue
+			}
 			if len(out.Names) == int(min(r.Limit, dc.MaxScanPage)) {
 				break
 			}

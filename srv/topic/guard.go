@@ -41,6 +41,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Topics_GroupStat_FullMethodName: inTopicRow(s, func(a *access, r *dcpb.TopicGroupRequest) error {
 			return a.useGroup(r.Group, dc.VerbRead, dc.MayRead, dc.MayWrite)
 		}),
+		dcpb.Topics_Offsets_FullMethodName: inTopicRow(s, (*access).offsets),
 		dcpb.Topics_Take_FullMethodName: inTopicRow(s, func(a *access, r *dcpb.TopicTakeRequest) error {
 			return a.take(r.Group)
 		}),
@@ -165,6 +166,9 @@ func (s *Service) checkChange(ctx context.Context, c *guard.Call, r *dcpb.TopicC
 	a, err := s.accessTo(ctx, c, r.Command.GetTopic())
 	if err != nil {
 		return err
+	}
+	if commit := r.Command.GetCommit(); commit != nil { // it goes to the groups of its partitions
+		return a.useGroup(commit.Name, dc.VerbWrite, dc.MayWrite)
 	}
 	if r.Command.GetPublish() == nil && c.Group != a.home { // another group would keep settings of its own
 		return dc.Errorf(dc.Denied, "", a.name, "only its home, group %s, takes that command", a.home)

@@ -74,7 +74,8 @@ func footprintOf(c *command.TopicCommand) (dirs, ends []shortlease.Key) {
 			dirs = []shortlease.Key{{Table: c.Topic, Name: op.PutGroup.Name}}
 		}
 		return dirs, nil
-	case *command.TopicCommand_Seek, *command.TopicCommand_Delivered, *command.TopicCommand_Sweep:
+	case *command.TopicCommand_Seek, *command.TopicCommand_Delivered, *command.TopicCommand_Sweep,
+		*command.TopicCommand_Commit, *command.TopicCommand_Coordinate:
 		return nil, nil
 	}
 	return nil, whole

@@ -148,6 +148,8 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 		if !rpc.Principal(r.Header).Daemon() {
 			err = dc.Errorf(dc.Denied, "", "", "only daemons may take a topic out of the trash")
 		}
+	case *command.TopicCommand_Commit:
+		err = s.cfg.Format013.Check()
 	case *command.TopicCommand_PutGroup:
 		err = checkGroupName(op.PutGroup.Name)
 	case *command.TopicCommand_Set, *command.TopicCommand_Drop, *command.TopicCommand_DropGroup, *command.TopicCommand_Seek:

@@ -48,6 +48,8 @@ type TopicCommand struct {
 	//	*TopicCommand_Upgrade
 	//	*TopicCommand_EndTrash
 	//	*TopicCommand_Safeguards
+	//	*TopicCommand_Commit
+	//	*TopicCommand_Coordinate
 	Op              isTopicCommand_Op `protobuf_oneof:"op"`
 	Quotas          []*TopicQuota     `protobuf:"bytes,71,rep,name=quotas,proto3" json:"quotas,omitempty"`                                           // of a publish; set by the leader
 	Sequence        *TopicSequence    `protobuf:"bytes,40,opt,name=sequence,proto3" json:"sequence,omitempty"`                                       // of a publish; format 0.13
@@ -258,6 +260,24 @@ func (x *TopicCommand) GetSafeguards() *SetSafeguards {
 	return nil
 }
 
+func (x *TopicCommand) GetCommit() *TopicCommit {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetCoordinate() bool {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Coordinate); ok {
+			return x.Coordinate
+		}
+	}
+	return false
+}
+
 func (x *TopicCommand) GetQuotas() []*TopicQuota {
 	if x != nil {
 		return x.Quotas
@@ -347,6 +367,14 @@ type TopicCommand_Safeguards struct {
 	Safeguards *SetSafeguards `protobuf:"bytes,70,opt,name=safeguards,proto3,oneof"`
 }
 
+type TopicCommand_Commit struct {
+	Commit *TopicCommit `protobuf:"bytes,50,opt,name=commit,proto3,oneof"` // format 0.13, like the next
+}
+
+type TopicCommand_Coordinate struct {
+	Coordinate bool `protobuf:"varint,51,opt,name=coordinate,proto3,oneof"` // gives a new coordinator of Kafka's consumer groups its epoch
+}
+
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
 
 func (*TopicCommand_Set) isTopicCommand_Op() {}
@@ -378,6 +406,10 @@ func (*TopicCommand_Upgrade) isTopicCommand_Op() {}
 func (*TopicCommand_EndTrash) isTopicCommand_Op() {}
 
 func (*TopicCommand_Safeguards) isTopicCommand_Op() {}
+
+func (*TopicCommand_Commit) isTopicCommand_Op() {}
+
+func (*TopicCommand_Coordinate) isTopicCommand_Op() {}
 
 // TopicSequence places a publish to one partition in the stream of a Kafka producer.
 type TopicSequence struct {
@@ -510,7 +542,8 @@ func (x *TopicQuota) GetElsewhereBytes() uint64 {
 }
 
 type TopicResult struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	CoordinatorEpoch uint64                 `protobuf:"varint,50,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
 	// For each part of a publish: the offset of its first message, or a negative number (topic.Forwarded, Delayed, Duplicate).
 	Offsets       []int64        `protobuf:"zigzag64,1,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
 	Tickets       []*TopicTicket `protobuf:"bytes,2,rep,name=tickets,proto3" json:"tickets,omitempty"` // what other groups have still to do of it
@@ -547,6 +580,13 @@ func (x *TopicResult) ProtoReflect() protoreflect.Message {
 // Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
 func (*TopicResult) Descriptor() ([]byte, []int) {
 	return file_topic_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *TopicResult) GetCoordinatorEpoch() uint64 {
+	if x != nil {
+		return x.CoordinatorEpoch
+	}
+	return 0
 }
 
 func (x *TopicResult) GetOffsets() []int64 {
@@ -1346,6 +1386,7 @@ type TopicGroup struct {
 	Settings      *TopicGroupSettings    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
 	Progress      *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
 	CreatedMs     uint64                 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	Fence         *TopicStamp            `protobuf:"bytes,50,opt,name=fence,proto3" json:"fence,omitempty"` // present once Kafka's clients use the group; earlier commits are refused
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1408,6 +1449,213 @@ func (x *TopicGroup) GetCreatedMs() uint64 {
 	return 0
 }
 
+func (x *TopicGroup) GetFence() *TopicStamp {
+	if x != nil {
+		return x.Fence
+	}
+	return nil
+}
+
+// A TopicStamp orders what the coordinators of Kafka's consumer groups have decided.
+type TopicStamp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the coordinator
+	Serial        uint64                 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStamp) Reset() {
+	*x = TopicStamp{}
+	mi := &file_topic_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStamp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStamp) ProtoMessage() {}
+
+func (x *TopicStamp) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStamp.ProtoReflect.Descriptor instead.
+func (*TopicStamp) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *TopicStamp) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *TopicStamp) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+// TopicCommit stores offsets of a Kafka consumer group, for partitions of the Raft group that applies it. One without
+// offsets begins a generation: its stamp becomes the fence.
+type TopicCommit struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	SettingsVersion uint64                 `protobuf:"varint,2,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"`
+	Stamp           *TopicStamp            `protobuf:"bytes,3,opt,name=stamp,proto3" json:"stamp,omitempty"`
+	Offsets         []*TopicOffset         `protobuf:"bytes,4,rep,name=offsets,proto3" json:"offsets,omitempty"`
+	Claim           bool                   `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"` // without it, a group that Kafka's clients have not used counts as missing
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *TopicCommit) Reset() {
+	*x = TopicCommit{}
+	mi := &file_topic_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicCommit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicCommit) ProtoMessage() {}
+
+func (x *TopicCommit) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicCommit.ProtoReflect.Descriptor instead.
+func (*TopicCommit) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *TopicCommit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TopicCommit) GetSettingsVersion() uint64 {
+	if x != nil {
+		return x.SettingsVersion
+	}
+	return 0
+}
+
+func (x *TopicCommit) GetStamp() *TopicStamp {
+	if x != nil {
+		return x.Stamp
+	}
+	return nil
+}
+
+func (x *TopicCommit) GetOffsets() []*TopicOffset {
+	if x != nil {
+		return x.Offsets
+	}
+	return nil
+}
+
+func (x *TopicCommit) GetClaim() bool {
+	if x != nil {
+		return x.Claim
+	}
+	return false
+}
+
+// TopicOffset is a committed offset.
+type TopicOffset struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset        int64                  `protobuf:"zigzag64,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Metadata      []byte                 `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Stamp         *TopicStamp            `protobuf:"bytes,4,opt,name=stamp,proto3" json:"stamp,omitempty"` // of a stored one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicOffset) Reset() {
+	*x = TopicOffset{}
+	mi := &file_topic_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicOffset) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicOffset) ProtoMessage() {}
+
+func (x *TopicOffset) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicOffset.ProtoReflect.Descriptor instead.
+func (*TopicOffset) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TopicOffset) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicOffset) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *TopicOffset) GetMetadata() []byte {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *TopicOffset) GetStamp() *TopicStamp {
+	if x != nil {
+		return x.Stamp
+	}
+	return nil
+}
+
 type TopicProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Round         uint64                 `protobuf:"varint,1,opt,name=round,proto3" json:"round,omitempty"`    // counts deals and seeks
@@ -1424,7 +1672,7 @@ type TopicProgress struct {
 
 func (x *TopicProgress) Reset() {
 	*x = TopicProgress{}
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1684,7 @@ func (x *TopicProgress) String() string {
 func (*TopicProgress) ProtoMessage() {}
 
 func (x *TopicProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
+	mi := &file_topic_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1697,7 @@ func (x *TopicProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
 func (*TopicProgress) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
+	return file_topic_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicProgress) GetRound() uint64 {
@@ -1522,7 +1770,7 @@ type TopicCursor struct {
 
 func (x *TopicCursor) Reset() {
 	*x = TopicCursor{}
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1782,7 @@ func (x *TopicCursor) String() string {
 func (*TopicCursor) ProtoMessage() {}
 
 func (x *TopicCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
+	mi := &file_topic_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1795,7 @@ func (x *TopicCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
 func (*TopicCursor) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
+	return file_topic_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TopicCursor) GetPartition() uint32 {
@@ -1604,7 +1852,7 @@ type TopicBacklog struct {
 
 func (x *TopicBacklog) Reset() {
 	*x = TopicBacklog{}
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1864,7 @@ func (x *TopicBacklog) String() string {
 func (*TopicBacklog) ProtoMessage() {}
 
 func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
+	mi := &file_topic_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1877,7 @@ func (x *TopicBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicBacklog.ProtoReflect.Descriptor instead.
 func (*TopicBacklog) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
+	return file_topic_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TopicBacklog) GetKey() uint64 {
@@ -1667,7 +1915,7 @@ type TopicDeal struct {
 
 func (x *TopicDeal) Reset() {
 	*x = TopicDeal{}
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1927,7 @@ func (x *TopicDeal) String() string {
 func (*TopicDeal) ProtoMessage() {}
 
 func (x *TopicDeal) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
+	mi := &file_topic_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1940,7 @@ func (x *TopicDeal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
 func (*TopicDeal) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
+	return file_topic_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicDeal) GetName() string {
@@ -1743,7 +1991,7 @@ type TopicTrim struct {
 
 func (x *TopicTrim) Reset() {
 	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +2003,7 @@ func (x *TopicTrim) String() string {
 func (*TopicTrim) ProtoMessage() {}
 
 func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+	mi := &file_topic_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +2016,7 @@ func (x *TopicTrim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
 func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+	return file_topic_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicTrim) GetPartition() uint32 {
@@ -1814,7 +2062,7 @@ type TopicCompact struct {
 
 func (x *TopicCompact) Reset() {
 	*x = TopicCompact{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +2074,7 @@ func (x *TopicCompact) String() string {
 func (*TopicCompact) ProtoMessage() {}
 
 func (x *TopicCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +2087,7 @@ func (x *TopicCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
 func (*TopicCompact) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicCompact) GetPartition() uint32 {
@@ -1896,7 +2144,7 @@ type TopicRecord struct {
 
 func (x *TopicRecord) Reset() {
 	*x = TopicRecord{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2156,7 @@ func (x *TopicRecord) String() string {
 func (*TopicRecord) ProtoMessage() {}
 
 func (x *TopicRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2169,7 @@ func (x *TopicRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
 func (*TopicRecord) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicRecord) GetOffset() uint64 {
@@ -1956,7 +2204,7 @@ type TopicDeliver struct {
 
 func (x *TopicDeliver) Reset() {
 	*x = TopicDeliver{}
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2216,7 @@ func (x *TopicDeliver) String() string {
 func (*TopicDeliver) ProtoMessage() {}
 
 func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+	mi := &file_topic_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2229,7 @@ func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
 func (*TopicDeliver) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+	return file_topic_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicDeliver) GetFirst() *TopicTicket {
@@ -2013,7 +2261,7 @@ type TopicGarbage struct {
 
 func (x *TopicGarbage) Reset() {
 	*x = TopicGarbage{}
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2273,7 @@ func (x *TopicGarbage) String() string {
 func (*TopicGarbage) ProtoMessage() {}
 
 func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[23]
+	mi := &file_topic_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2286,7 @@ func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
 func (*TopicGarbage) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{23}
+	return file_topic_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicGarbage) GetStart() []byte {
@@ -2087,7 +2335,7 @@ var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xec\a\n" +
+	"\vtopic.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xc4\b\n" +
 	"\fTopicCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
@@ -2110,7 +2358,11 @@ const file_topic_proto_rawDesc = "" +
 	"\tend_trash\x18< \x01(\v2\x17.dc.command.v1.EndTrashH\x00R\bendTrash\x12>\n" +
 	"\n" +
 	"safeguards\x18F \x01(\v2\x1c.dc.command.v1.SetSafeguardsH\x00R\n" +
-	"safeguards\x121\n" +
+	"safeguards\x124\n" +
+	"\x06commit\x182 \x01(\v2\x1a.dc.command.v1.TopicCommitH\x00R\x06commit\x12 \n" +
+	"\n" +
+	"coordinate\x183 \x01(\bH\x00R\n" +
+	"coordinate\x121\n" +
 	"\x06quotas\x18G \x03(\v2\x19.dc.command.v1.TopicQuotaR\x06quotas\x128\n" +
 	"\bsequence\x18( \x01(\v2\x1c.dc.command.v1.TopicSequenceR\bsequence\x12)\n" +
 	"\x10index_timestamps\x18) \x01(\bR\x0findexTimestampsB\x04\n" +
@@ -2125,8 +2377,9 @@ const file_topic_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
 	"quotaBytes\x12'\n" +
-	"\x0felsewhere_bytes\x18\x03 \x01(\x04R\x0eelsewhereBytes\"s\n" +
-	"\vTopicResult\x12\x18\n" +
+	"\x0felsewhere_bytes\x18\x03 \x01(\x04R\x0eelsewhereBytes\"\xa0\x01\n" +
+	"\vTopicResult\x12+\n" +
+	"\x11coordinator_epoch\x182 \x01(\x04R\x10coordinatorEpoch\x12\x18\n" +
 	"\aoffsets\x18\x01 \x03(\x12R\aoffsets\x124\n" +
 	"\atickets\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicTicketR\atickets\x12\x14\n" +
 	"\x05draft\x18\x03 \x01(\x04R\x05draft\";\n" +
@@ -2211,14 +2464,30 @@ const file_topic_proto_rawDesc = "" +
 	"\x05_mode\"U\n" +
 	"\tTopicSeek\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xb4\x01\n" +
+	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xe5\x01\n" +
 	"\n" +
 	"TopicGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12=\n" +
 	"\bsettings\x18\x02 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\x128\n" +
 	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x1d\n" +
 	"\n" +
-	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\"\xf5\x01\n" +
+	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\x12/\n" +
+	"\x05fence\x182 \x01(\v2\x19.dc.command.v1.TopicStampR\x05fence\":\n" +
+	"\n" +
+	"TopicStamp\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\xc9\x01\n" +
+	"\vTopicCommit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
+	"\x10settings_version\x18\x02 \x01(\x04R\x0fsettingsVersion\x12/\n" +
+	"\x05stamp\x18\x03 \x01(\v2\x19.dc.command.v1.TopicStampR\x05stamp\x124\n" +
+	"\aoffsets\x18\x04 \x03(\v2\x1a.dc.command.v1.TopicOffsetR\aoffsets\x12\x14\n" +
+	"\x05claim\x18\x05 \x01(\bR\x05claim\"\x90\x01\n" +
+	"\vTopicOffset\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x12R\x06offset\x12\x1a\n" +
+	"\bmetadata\x18\x03 \x01(\fR\bmetadata\x12/\n" +
+	"\x05stamp\x18\x04 \x01(\v2\x19.dc.command.v1.TopicStampR\x05stamp\"\xf5\x01\n" +
 	"\rTopicProgress\x12\x14\n" +
 	"\x05round\x18\x01 \x01(\x04R\x05round\x124\n" +
 	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\x12\x1d\n" +
@@ -2288,7 +2557,7 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_topic_proto_goTypes = []any{
 	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
 	(*TopicSequence)(nil),      // 1: dc.command.v1.TopicSequence
@@ -2305,18 +2574,21 @@ var file_topic_proto_goTypes = []any{
 	(*TopicGroupSettings)(nil), // 12: dc.command.v1.TopicGroupSettings
 	(*TopicSeek)(nil),          // 13: dc.command.v1.TopicSeek
 	(*TopicGroup)(nil),         // 14: dc.command.v1.TopicGroup
-	(*TopicProgress)(nil),      // 15: dc.command.v1.TopicProgress
-	(*TopicCursor)(nil),        // 16: dc.command.v1.TopicCursor
-	(*TopicBacklog)(nil),       // 17: dc.command.v1.TopicBacklog
-	(*TopicDeal)(nil),          // 18: dc.command.v1.TopicDeal
-	(*TopicTrim)(nil),          // 19: dc.command.v1.TopicTrim
-	(*TopicCompact)(nil),       // 20: dc.command.v1.TopicCompact
-	(*TopicRecord)(nil),        // 21: dc.command.v1.TopicRecord
-	(*TopicDeliver)(nil),       // 22: dc.command.v1.TopicDeliver
-	(*TopicGarbage)(nil),       // 23: dc.command.v1.TopicGarbage
-	(*EndTrash)(nil),           // 24: dc.command.v1.EndTrash
-	(*SetSafeguards)(nil),      // 25: dc.command.v1.SetSafeguards
-	(*Safeguards)(nil),         // 26: dc.command.v1.Safeguards
+	(*TopicStamp)(nil),         // 15: dc.command.v1.TopicStamp
+	(*TopicCommit)(nil),        // 16: dc.command.v1.TopicCommit
+	(*TopicOffset)(nil),        // 17: dc.command.v1.TopicOffset
+	(*TopicProgress)(nil),      // 18: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 19: dc.command.v1.TopicCursor
+	(*TopicBacklog)(nil),       // 20: dc.command.v1.TopicBacklog
+	(*TopicDeal)(nil),          // 21: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 22: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 23: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 24: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 25: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 26: dc.command.v1.TopicGarbage
+	(*EndTrash)(nil),           // 27: dc.command.v1.EndTrash
+	(*SetSafeguards)(nil),      // 28: dc.command.v1.SetSafeguards
+	(*Safeguards)(nil),         // 29: dc.command.v1.Safeguards
 }
 var file_topic_proto_depIdxs = []int32{
 	5,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
@@ -2324,36 +2596,41 @@ var file_topic_proto_depIdxs = []int32{
 	10, // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
 	11, // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
 	13, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
-	18, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
-	19, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	20, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
-	22, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	21, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	22, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	23, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	25, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
 	4,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
-	24, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
-	25, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
-	2,  // 12: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
-	1,  // 13: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
-	4,  // 14: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
-	6,  // 15: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
-	26, // 16: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
-	7,  // 17: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
-	7,  // 18: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
-	11, // 19: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
-	12, // 20: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	16, // 21: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
-	12, // 22: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
-	15, // 23: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
-	16, // 24: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
-	17, // 25: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
-	15, // 26: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
-	6,  // 27: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
-	21, // 28: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
-	4,  // 29: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	27, // 10: dc.command.v1.TopicCommand.end_trash:type_name -> dc.command.v1.EndTrash
+	28, // 11: dc.command.v1.TopicCommand.safeguards:type_name -> dc.command.v1.SetSafeguards
+	16, // 12: dc.command.v1.TopicCommand.commit:type_name -> dc.command.v1.TopicCommit
+	2,  // 13: dc.command.v1.TopicCommand.quotas:type_name -> dc.command.v1.TopicQuota
+	1,  // 14: dc.command.v1.TopicCommand.sequence:type_name -> dc.command.v1.TopicSequence
+	4,  // 15: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	6,  // 16: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	29, // 17: dc.command.v1.TopicSettings.safeguards:type_name -> dc.command.v1.Safeguards
+	7,  // 18: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	7,  // 19: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	11, // 20: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	12, // 21: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	19, // 22: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	12, // 23: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	18, // 24: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	15, // 25: dc.command.v1.TopicGroup.fence:type_name -> dc.command.v1.TopicStamp
+	15, // 26: dc.command.v1.TopicCommit.stamp:type_name -> dc.command.v1.TopicStamp
+	17, // 27: dc.command.v1.TopicCommit.offsets:type_name -> dc.command.v1.TopicOffset
+	15, // 28: dc.command.v1.TopicOffset.stamp:type_name -> dc.command.v1.TopicStamp
+	19, // 29: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	20, // 30: dc.command.v1.TopicCursor.backlogs:type_name -> dc.command.v1.TopicBacklog
+	18, // 31: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	6,  // 32: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	24, // 33: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	4,  // 34: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	35, // [35:35] is the sub-list for method output_type
+	35, // [35:35] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2379,6 +2656,8 @@ func file_topic_proto_init() {
 		(*TopicCommand_Upgrade)(nil),
 		(*TopicCommand_EndTrash)(nil),
 		(*TopicCommand_Safeguards)(nil),
+		(*TopicCommand_Commit)(nil),
+		(*TopicCommand_Coordinate)(nil),
 	}
 	file_topic_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
@@ -2387,7 +2666,7 @@ func file_topic_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

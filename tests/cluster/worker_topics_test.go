@@ -113,6 +113,14 @@ func (f *workerTopics) reads(t *testing.T) {
 		{"private", alice, dcpb.Topics_GroupSettings_FullMethodName, topicGroup(f.private, "all"), refused},
 		{"an open group", alice, dcpb.Topics_GroupStat_FullMethodName, topicGroup(f.readable, "all"), succeeds},
 		{"a private group", alice, dcpb.Topics_GroupStat_FullMethodName, topicGroup(f.readable, "bobs"), refused},
+		{
+			"an open group", alice, dcpb.Topics_Offsets_FullMethodName,
+			&dcpb.TopicOffsetsRequest{Topic: &dcpb.TopicRef{Id: f.readable.ID}, Group: "all"}, admitted,
+		},
+		{
+			"a private group", alice, dcpb.Topics_Offsets_FullMethodName,
+			&dcpb.TopicOffsetsRequest{Topic: &dcpb.TopicRef{Id: f.readable.ID}, Group: "bobs"}, refused,
+		},
 		{"an open group", alice, take, topicTake(f.readable, "all"), succeeds},
 		{"a private group", alice, take, topicTake(f.readable, "bobs"), refused},
 		{"an open group of an unreadable topic", alice, take, topicTake(f.writable, "all"), refused},

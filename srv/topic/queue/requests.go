@@ -25,6 +25,9 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeRe
 	if err := topic.CheckVersion(r.topic, req.Topic.GetVersion()); err != nil {
 		return nil, err
 	}
+	if r.group.Fence != nil {
+		return nil, dc.Errorf(dc.Busy, "", "", "Kafka's clients use this consumer group; make another one to read files")
+	}
 	out := &dcpb.TopicTakeReply{}
 	for id := range leases(req.Ack) {
 		f := r.leased(id)

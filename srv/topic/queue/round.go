@@ -84,6 +84,9 @@ func (r *Round) Full() bool { return len(r.q.changed) >= roundFlights || r.bytes
 func (r *Round) End(waiting int) (*command.TopicDeal, error) {
 	q := r.q
 	letters := r.bury()
+	if r.group.Fence != nil { // readers that still wait are about to be refused
+		waiting = 0
+	}
 	r.admit(min(waiting, dc.MaxTopicTake))
 	if r.Full() {
 		q.again = r.now

@@ -75,7 +75,7 @@ func (w *World) Client(n dc.NodeID) *client.Topics {
 	cfg := client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012}
 	t := client.NewTopics(client.New(cfg), &w.names)
 	if n == 1 && w.service != nil {
-		t.Nearby = w.service
+		t.Nearby, t.Leaders = w.service, w.service
 	}
 	return t
 }

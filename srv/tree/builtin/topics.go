@@ -33,7 +33,7 @@ func (b *set) topicsTree() tree.Tree {
 				})
 			},
 		})
-		b.topics.Nearby, b.topics.Runs = service, env.Gate(topicRuns)
+		b.topics.Nearby, b.topics.Leaders, b.topics.Runs = service, service, env.Gate(topicRuns)
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"topics": topicfs.New(b.topics)}, Kinds: []replica.Kind{service.Kind()},
 			Guard: service.Guard(), Run: []tree.Loop{b.topics.Resume(env.Inherited)},

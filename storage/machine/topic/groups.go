@@ -113,6 +113,7 @@ func (s *step) dropGroup(st *command.TopicState, name string) error {
 	st.ConsumerGroups--
 	s.Delete(groupKey(s.topic, name))
 	s.discardRows(key(rowFlights, s.topic, g.Id))
+	s.discardRows(key(rowOffset, s.topic, g.Id))
 	return nil
 }
 
@@ -128,6 +129,9 @@ func (s *step) seek(st *command.TopicState, c *command.TopicSeek) error {
 		}
 		cursor, p := Cursor(g.Progress, to.Partition), ReadPartition(s, s.topic, to.Partition)
 		s.discardRows(flightsKey(s.topic, g.Id, cursor))
+		if g.Fence != nil {
+			s.Delete(offsetKey(s.topic, g, to.Partition))
+		}
 		cursor.Epoch, cursor.Backlogs = cursor.Epoch+1, nil
 		cursor.Next, cursor.Scout, cursor.Ahead = max(p.First, min(to.Next, p.Next())), 0, 0
 	}

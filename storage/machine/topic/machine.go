@@ -91,6 +91,10 @@ func (s *step) run(c *command.TopicCommand) (result []byte, err error) {
 		err = s.everywhere(c, func(st *command.TopicState) error { return s.dropGroup(st, op.DropGroup) })
 	case *command.TopicCommand_Seek:
 		err = s.everywhere(c, func(st *command.TopicState) error { return s.seek(st, op.Seek) })
+	case *command.TopicCommand_Commit:
+		err = s.commit(op.Commit)
+	case *command.TopicCommand_Coordinate:
+		s.coordinate()
 	case *command.TopicCommand_Deal:
 		err = s.deal(op.Deal)
 	case *command.TopicCommand_Trim:

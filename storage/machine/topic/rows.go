@@ -21,6 +21,8 @@ const (
 	rowSeen      = 'N' // topic, seenID or seenProducer, name: seen; or topic, seenSequences, ...: producerSet
 	rowGroup     = 'G' // topic, name: command.TopicGroup
 	rowFlights   = 'F' // topic, consumer group, partition, epoch, page: Flights
+	rowOffset    = 'M' // topic, consumer group, partition: command.TopicOffset
+	rowEpoch     = 'L' // the epoch of the latest coordinator of Kafka's consumer groups
 	rowTimer     = 'W' // time, the key of a row: nothing
 	rowGarbage   = 'X' // number: command.TopicGarbage
 	rowOutbox    = 'O' // group: outbox

@@ -214,7 +214,7 @@ func (s *step) destroy(topic uint64, st *command.TopicState) {
 		s.discardLog(&p.Clean)
 		s.discardLog(&p.draft)
 	}
-	for _, row := range []byte{rowPartition, rowDelayed, rowSeen, rowGroup, rowFlights} {
+	for _, row := range []byte{rowPartition, rowDelayed, rowSeen, rowGroup, rowOffset, rowFlights} {
 		s.discardRows(key(row, topic))
 	}
 	if !s.parcel {
