@@ -47,6 +47,16 @@ func apis() map[kmsg.Key]api {
 		kmsg.ListOffsets:    {newest: 5, handle: handler((*conn).listOffsets)},
 
 		// Consumer groups.
+		kmsg.FindCoordinator: {newest: 2, handle: handler((*conn).findCoordinator)},
+		kmsg.JoinGroup:       {newest: 5, handle: handler((*conn).joinGroup), waits: dc.MaxKafkaRebalanceTimeout},
+		kmsg.SyncGroup:       {newest: 3, handle: handler((*conn).syncGroup), waits: dc.MaxKafkaRebalanceTimeout},
+		kmsg.Heartbeat:       {newest: 3, handle: handler((*conn).heartbeat)},
+		kmsg.LeaveGroup:      {newest: 3, handle: handler((*conn).leaveGroup)},
+		kmsg.OffsetCommit:    {newest: 7, handle: handler((*conn).offsetCommit)},
+		kmsg.OffsetFetch:     {newest: 5, handle: handler((*conn).offsetFetch)},
+		kmsg.ListGroups:      {newest: 2, handle: handler((*conn).listGroups)},
+		kmsg.DescribeGroups:  {newest: 4, handle: handler((*conn).describeGroups)},
+		kmsg.DeleteGroups:    {newest: 1, handle: handler((*conn).deleteGroups)},
 	}
 }
 

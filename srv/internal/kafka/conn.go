@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -28,15 +29,19 @@ type conn struct {
 	// closing, if a handler sets it, is why the connection ends after the response.
 	closing error
 	fetched int64 // what the present response holds of Server.fetchMemory
+	// release returns the present request's memory early, for a handler that will wait long and needs it no more.
+	release func()
+
+	coordinators *coordinators
 }
 
 // decodedPerByte is about how much memory kmsg takes for each byte of a request that consists of empty items.
 const decodedPerByte = 32
 
-func (s *Server) serveConn(ctx context.Context, nc net.Conn) {
+func (s *Server) serveConn(ctx context.Context, nc net.Conn, coordinators *coordinators) {
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { _ = nc.Close() })()
-	c := &conn{Server: s, nc: nc, in: bufio.NewReader(nc)}
+	c := &conn{Server: s, nc: nc, in: bufio.NewReader(nc), coordinators: coordinators}
 	loginBy := time.Now().Add(dc.KafkaLoginTimeout)
 	c.admitAnonymous(ctx)
 	for c.closing == nil {
@@ -68,13 +73,15 @@ func (c *conn) serveRequest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.release = func() {}
 	if size > dc.MaxKafkaLoginBytes { // smaller ones, such as heartbeats, never wait
 		waiting, cancel := context.WithTimeout(ctx, dc.KafkaTransferTimeout/2)
 		defer cancel()
 		if c.memory.Acquire(waiting, weight) != nil {
 			return errors.New("other requests have used up their memory (MaxKafkaRequestMemory)")
 		}
-		defer c.memory.Release(weight)
+		c.release = sync.OnceFunc(func() { c.memory.Release(weight) })
+		defer c.release()
 	}
 	frame := make([]byte, size)
 	if _, err := io.ReadFull(c.in, frame); err != nil {

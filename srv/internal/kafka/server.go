@@ -71,6 +71,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	defer running.Wait()
 	defer cancel()
 	running.Go(func() { <-ctx.Done(); _ = l.Close() })
+	coordinators := newCoordinators(ctx.Done(), &running)
 	slots := semaphore.NewWeighted(dc.MaxKafkaConnections)
 	for {
 		nc, err := l.Accept()
@@ -83,7 +84,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) {
 		default:
 			running.Go(func() {
 				defer slots.Release(1)
-				s.serveConn(ctx, nc)
+				s.serveConn(ctx, nc, coordinators)
 			})
 		}
 	}
