@@ -215,7 +215,9 @@ func (c protocolCall) revoke(context.Context) error {
 		return err
 	}
 	word := c.args[0]
-	t.rows = slices.DeleteFunc(t.rows, func(r []string) bool { return t.cell(r, "key") != word && t.cell(r, "user") != word })
+	t.rows = slices.DeleteFunc(t.rows, func(row []string) bool {
+		return t.cell(row, "key") != word && t.cell(row, "user") != word
+	})
 	if len(t.rows) == 0 {
 		return fmt.Errorf("%s is neither a key nor a user who has one; see `dcctl %s keys`", word, c.name)
 	}

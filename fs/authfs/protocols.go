@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 )
 
@@ -43,6 +44,8 @@ func (f protocolFiles) dir() synth.Dir {
 		spec := synth.ValueSpec{Read: read, Size: func(context.Context) (int64, error) { return 0, nil }}
 		return synth.Named{Name: name, Node: synth.Value(key+"/"+name, spec)}
 	}
+	keys := unsized("keys", f.keys)
+	keys.Node = adminFile{keys.Node.(synth.File), f.t.Cache}
 	return synth.Static(key,
 		synth.Named{Name: "ca.pem", Node: synth.Value(key+"/ca.pem", synth.ValueSpec{
 			Read: f.authority,
@@ -60,8 +63,21 @@ func (f protocolFiles) dir() synth.Dir {
 			},
 			Settings: f.settings, WholeLines: true,
 		})},
-		unsized("keys", f.keys), unsized("status", f.status), unsized("status.json", f.statusJSON),
+		keys, unsized("status", f.status), unsized("status.json", f.statusJSON),
 	)
+}
+
+// An adminFile is opened only by those who administer its path. Its mode lets the kernel pass everybody.
+type adminFile struct {
+	synth.File
+	cache Cache
+}
+
+func (f adminFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	if err := f.cache.Authorize(caller(ctx), dc.VerbAdmin, f.Key()); err != nil {
+		return nil, err
+	}
+	return f.File.Open(ctx, flags)
 }
 
 // authority is empty until the protocol has been started with TLS.

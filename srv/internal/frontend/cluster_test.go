@@ -44,7 +44,7 @@ func (w *world) list(i int, worker bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.Node(i)
-	w.members = append(w.members, tree.Member{ID: n.ID(), Name: fmt.Sprint("node", i), Address: n.Address(), Worker: worker})
+	w.members = append(w.members, tree.Member{ID: n.ID(), Address: n.Address(), Worker: worker})
 }
 
 func (w *world) Members() []tree.Member {
@@ -134,7 +134,8 @@ func (w *world) eventually(what string, check func() error) {
 // expect checks that err is nil if something is allowed, and otherwise a refusal.
 func (w *world) expect(what string, allowed bool, err error) {
 	w.t.Helper()
-	if refused := errors.Is(err, dc.Denied) || errors.Is(err, dc.NotOwner); allowed && err != nil || !allowed && !refused {
+	refused := errors.Is(err, dc.Denied) || errors.Is(err, dc.NotOwner)
+	if allowed && err != nil || !allowed && !refused {
 		w.t.Errorf("%s: got %v, want allowed=%t", what, err, allowed)
 	}
 }

@@ -94,7 +94,8 @@ func (f *Frontend) tlsConfig(settings account.Protocol, key []byte) (_ *tls.Conf
 		self, _ := f.env.Directory.Member(f.env.Node)
 		machine, _ := os.Hostname()
 		own := []string{hostOf(f.env.Address), hostOf(self.Address), machine, f.env.Name + ".node.dc"}
-		all := slices.DeleteFunc(append(own, settings.Names...), func(h string) bool { return account.CheckHost(h) != nil })
+		all := append(own, settings.Names...)
+		all = slices.DeleteFunc(all, func(h string) bool { return account.CheckHost(h) != nil })
 		return slices.Compact(slices.Sorted(slices.Values(all)))
 	}
 	_, err = c.get(nil)

@@ -166,6 +166,6 @@ func TestAKeyOfRootIsNoMoreThanItsMaker(t *testing.T) {
 		w.expect("it administers", false, administer(ctx))
 	}
 	w.WriteAuth("groups/admin", cluster.AdminName)
-	w.ends("the key ends with eve's office", eves, dc.Denied)
+	w.ends("the key ends when eve leaves admin", eves, dc.Denied)
 	w.ends("and so does anonymous access", anonymous, dc.Denied)
 }
