@@ -33,6 +33,8 @@ type World struct {
 	OldNode atomic.Bool
 	// Release011 shuts the gate of the formats of 0.12.
 	Release011 atomic.Bool
+	// Release012 shuts that of 0.13.
+	Release012 atomic.Bool
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
@@ -49,7 +51,7 @@ type World struct {
 func New(t testing.TB) *World {
 	w := &World{Replica: map[dc.GroupID]*replica.Memory{}, local: rpc.NewLocal(), names: names{all: map[string]client.Descriptor{}}}
 	w.service = topic.New(topic.Config{
-		Descriptors: &w.names, Post: w.Client(1),
+		Descriptors: &w.names, Post: w.Client(1), Format013: w.format013,
 		Local: func(g dc.GroupID) (replica.Replica, bool) { return w.Replica[g], true },
 		Allowed: func() error {
 			if w.OldNode.Load() {
@@ -72,7 +74,7 @@ func New(t testing.TB) *World {
 
 // Client makes the front of a node.
 func (w *World) Client(n dc.NodeID) *client.Topics {
-	cfg := client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012}
+	cfg := client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012, Format013: w.format013}
 	t := client.NewTopics(client.New(cfg), &w.names)
 	if n == 1 && w.service != nil {
 		t.Nearby, t.Leaders = w.service, w.service
@@ -83,6 +85,13 @@ func (w *World) Client(n dc.NodeID) *client.Topics {
 func (w *World) format012() error {
 	if w.Release011.Load() {
 		return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.11")
+	}
+	return nil
+}
+
+func (w *World) format013() error {
+	if w.Release012.Load() {
+		return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.12")
 	}
 	return nil
 }

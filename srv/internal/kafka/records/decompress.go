@@ -26,10 +26,10 @@ const (
 
 // DecompressBytes is the most memory that [Batch.Decompress] uses: a scratch buffer, and then either the result or two
 // blocks of lz4, which have up to 8 MiB each.
-const DecompressBytes = dc.MaxKafkaBatchBytes + 16*dc.MiB
+const DecompressBytes = dc.MaxKafkaBatchBytes + 17*dc.MiB
 
-// A scratch has one byte more than a batch may have, which shows that one is too large.
-type scratch [dc.MaxKafkaBatchBytes + 1]byte
+// A scratch is larger than a batch may be by two blocks of zstd, so the size of the output shows that one is too large.
+type scratch [dc.MaxKafkaBatchBytes + 256*dc.KiB]byte
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
