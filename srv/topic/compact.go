@@ -170,8 +170,8 @@ func (c *compaction) step(ctx context.Context, step *command.TopicCompact) (*com
 	return c.propose(ctx, dc.RequestID{}, &command.TopicCommand{Topic: c.topic, Op: &command.TopicCommand_Compact{Compact: step}})
 }
 
-// survivors gives a batch of the messages of r that stay; nil if none does. A tombstone stays long enough for readers to
-// learn that its key is gone.
+// survivors gives a batch of the messages of r that stay; nil if none does. A tombstone stays long enough for
+// readers to learn that its key is gone.
 func (c *compaction) survivors(r topic.Record) ([]byte, error) {
 	b := batch.Builder{Head: batch.Head{Framing: r.Framing}}
 	tombstonesGo := r.TimeMs < c.ago(c.set.CompactMs+uint64(dc.TopicTombstoneAge.Milliseconds()))

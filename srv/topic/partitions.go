@@ -22,7 +22,8 @@ func (s *Service) awaitGrowth(ctx context.Context, r *dcpb.TopicStatRequest) err
 		return nil
 	}
 	if len(r.Await) > dc.MaxTopicPartitions {
-		return dc.Errorf(dc.Invalid, "", "", "a topic has up to %d partitions (MaxTopicPartitions)", dc.MaxTopicPartitions)
+		return dc.Errorf(dc.Invalid, "", "", "a topic has up to %d partitions (MaxTopicPartitions)",
+			dc.MaxTopicPartitions)
 	}
 	t, _, leave, err := s.admitStream(r.Header)
 	if err != nil {

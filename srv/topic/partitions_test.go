@@ -66,7 +66,8 @@ func TestAProducersRetryGetsTheFirstAnswer(t *testing.T) {
 			{3, 0, math.MaxInt32 - 1, 3, 12, 0},
 		} {
 			offset, err := w.produce(step.uid, 77, step.epoch, step.first, step.n)
-			if offset != step.offset || (err != nil) != (step.refused != 0) || err != nil && dc.KindOf(err) != step.refused {
+			if offset != step.offset || (err != nil) != (step.refused != 0) ||
+				err != nil && dc.KindOf(err) != step.refused {
 				t.Fatalf("step %d, %+v: got offset %d, %v", i, step, offset, err)
 			}
 			w.Elect()

@@ -157,8 +157,8 @@ func TestDeadLettersReachAnotherGroupOnceWithTheirStory(t *testing.T) {
 		time.Sleep(time.Minute)
 		letters := dead.fetch(client.TopicCursor{})
 		w.equal([]any{len(letters), w.group().Dead}, []any{5, uint64(5)})
-		w.equal(fmt.Sprint(letters[0].Headers), "[{dead-reason nack false} {dead-deliveries 1 false} {dead-topic t false} "+
-			"{dead-group g false} {dead-partition 0 false} {dead-offset 0 false}]")
+		w.equal(fmt.Sprint(letters[0].Headers), "[{dead-reason nack false} {dead-deliveries 1 false} "+
+			"{dead-topic t false} {dead-group g false} {dead-partition 0 false} {dead-offset 0 false}]")
 		w.equal(letters[1].Headers[0].Value, "visibility timeout")
 	})
 }

@@ -41,7 +41,9 @@ type Builder struct {
 	buf []byte // room for the head, and the messages
 	gap uint64
 
-	times times
+	// OmitTimes leaves the timestamps out of the head, for a state machine that must store what earlier releases did.
+	OmitTimes bool
+	times     times
 }
 
 // Expect makes room for n messages like m, as far as they belong into this batch.
@@ -109,13 +111,17 @@ func (b *Builder) Finish(compress bool) []byte {
 		}
 		packRooms.Put(room)
 	}
-	head := binary.AppendUvarint(make([]byte, 0, headBytes), uint64(flags)|b.times.bits())
+	bits := uint64(flags)
+	if !b.OmitTimes {
+		bits |= b.times.bits()
+	}
+	head := binary.AppendUvarint(make([]byte, 0, headBytes), bits)
 	for _, n := range []uint64{b.Count, b.Span, b.LogBytes} {
 		head = binary.AppendUvarint(head, n)
 	}
 	out := b.buf[headBytes-len(head):]
 	copy(out, head)
-	*b = Builder{Head: Head{Framing: b.Framing}}
+	*b = Builder{Head: Head{Framing: b.Framing}, OmitTimes: b.OmitTimes}
 	return out
 }
 

@@ -85,3 +85,18 @@ func TestABatchIsCompressedIfThatIsAskedForAndPays(t *testing.T) {
 		t.Error("compressed unasked, or in vain")
 	}
 }
+
+func TestABatchOfAnEarlierReleaseIsOpenedForItsTimestamps(t *testing.T) {
+	b := batch.Builder{OmitTimes: true}
+	for range 2 {
+		b.Add(&message.Message{Value: []byte("a"), TimestampMs: 100})
+		b.Add(&message.Message{})
+		old := b.Finish(false)
+		if want := []byte{0, 2, 2, 3, 16, 100, 1, 'a', 0, 0}; !bytes.Equal(old, want) {
+			t.Errorf("got %v, want %v", old, want)
+		}
+		if early, late := batch.LatestMs(old, 50), batch.LatestMs(old, 200); early != 100 || late != 200 {
+			t.Errorf("the latest timestamps are %d and %d", early, late)
+		}
+	}
+}

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -50,7 +50,8 @@ func TestMessages(t *testing.T) {
 		must(t, createTopic(t, cl, "exact", 1))
 		var want []*kgo.Record
 		for _, codec := range []kgo.CompressionCodec{
-			kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression(),
+			kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(),
+			kgo.Lz4Compression(), kgo.ZstdCompression(),
 		} {
 			sent := []*kgo.Record{
 				{Key: []byte("k"), Value: []byte(strings.Repeat("line\n", 100_000)), Timestamp: time.UnixMilli(1234)},
@@ -66,10 +67,12 @@ func TestMessages(t *testing.T) {
 		}
 		for i, got := range c.firstRecords(t, "exact", len(want)) {
 			content := func(r *kgo.Record) []any {
-				return []any{r.Offset, r.Key, r.Value, append([]kgo.RecordHeader{}, r.Headers...), r.Timestamp.UnixMilli()}
+				headers := append([]kgo.RecordHeader{}, r.Headers...)
+				return []any{r.Offset, r.Key, r.Value, headers, r.Timestamp.UnixMilli()}
 			}
-			if diff := cmp.Diff(content(got), content(want[i])); diff != "" {
-				t.Errorf("record %d: %.500s", i, diff)
+			if !reflect.DeepEqual(content(got), content(want[i])) {
+				t.Errorf("got %.300s, want %.300s",
+					fmt.Sprintf("%#v", content(got)), fmt.Sprintf("%#v", content(want[i])))
 			}
 		}
 		shown := c.ask(t, "topics/exact/.dc/fetch", "from=earliest format=json")
@@ -86,7 +89,8 @@ func TestMessages(t *testing.T) {
 	t.Run("the mount and Kafka read each other", func(t *testing.T) {
 		must(t, os.Mkdir(c.path("topics/lines"), 0o755))
 		must(t, os.WriteFile(c.path("topics/lines/log"), []byte("one\n\n"), 0))
-		c.ask(t, "topics/lines/.dc/produce", `{"value":"two","key":"k","headers":{"h":"v"},"timestamp":"2001-09-09T01:46:40Z"}`)
+		c.ask(t, "topics/lines/.dc/produce",
+			`{"value":"two","key":"k","headers":{"h":"v"},"timestamp":"2001-09-09T01:46:40Z"}`)
 		err := cl.ProduceSync(soon(t), &kgo.Record{Topic: "lines", Value: []byte("a\nb")}).FirstErr()
 		if !errors.Is(err, kerr.InvalidRecord) {
 			t.Errorf("a newline: got %v", err)
@@ -127,7 +131,8 @@ func TestMessages(t *testing.T) {
 	})
 
 	t.Run("transactions are refused", func(t *testing.T) {
-		response, err := (&kmsg.InitProducerIDRequest{TransactionalID: new("tx")}).RequestWith(soon(t), cl.SeedBrokers()[0])
+		request := &kmsg.InitProducerIDRequest{TransactionalID: new("tx")}
+		response, err := request.RequestWith(soon(t), cl.SeedBrokers()[0])
 		must(t, err)
 		if response.ErrorCode != kerr.TransactionalIDAuthorizationFailed.Code {
 			t.Errorf("got %+v", response)

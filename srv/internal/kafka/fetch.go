@@ -69,7 +69,8 @@ func (c *conn) fetch(ctx context.Context, r *kmsg.FetchRequest) kmsg.Response {
 			})
 		}
 	}
-	waiting, cancel := context.WithTimeout(ctx, min(time.Duration(r.MaxWaitMillis)*time.Millisecond, dc.MaxKafkaFetchWait))
+	wait := min(time.Duration(r.MaxWaitMillis)*time.Millisecond, dc.MaxKafkaFetchWait)
+	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for f.read(ctx); f.sizeBytes < int(r.MinBytes) && !f.urgent && len(f.sources) > 0; f.read(ctx) {
 		if f.await(waiting); waiting.Err() != nil {
@@ -108,7 +109,8 @@ func (f *fetching) readSource(ctx context.Context, s *source) (err error) {
 		f.urgent = f.urgent || full
 		b.Next = max(b.Next, s.cursor.Offset)
 	}
-	s.answer.LogStartOffset, s.answer.HighWatermark, s.answer.LastStableOffset = int64(b.First), int64(b.Next), int64(b.Next)
+	s.answer.LogStartOffset, s.answer.HighWatermark = int64(b.First), int64(b.Next)
+	s.answer.LastStableOffset = s.answer.HighWatermark
 	return err
 }
 
@@ -135,7 +137,12 @@ func (f *fetching) readPage(ctx context.Context, s *source, compacted bool) (ful
 	})
 	s.answer.RecordBatches = w.Finish(s.cursor.Offset)
 	added := len(s.answer.RecordBatches) - len(buf)
-	f.sizeBytes += added
+	if full && room == f.maxBytes-f.sizeBytes && room <= pageBytes {
+		f.maxBytes = 0 // it is not worth reading all other partitions for the bytes that are left
+	}
+	if added > records.HeaderBytes { // an empty batch ends no wait, since kafkajs would ask for it again at once
+		f.sizeBytes += added
+	}
 	f.fetched += int64(heldPerByte * added)
 	f.fetchMemory.Release(int64(pageMemory - heldPerByte*added))
 	return full && room <= pageBytes, err

@@ -49,7 +49,8 @@ func withPartitions(t *testing.T, test func(p *partitioned)) {
 }
 
 func (p *partitioned) set(edit func(*client.TopicSettings)) {
-	if err := p.cfg.Topics.Set(p.t.Context(), p.d, func(s *client.TopicSettings) error { edit(s); return nil }); err != nil {
+	err := p.cfg.Topics.Set(p.t.Context(), p.d, func(s *client.TopicSettings) error { edit(s); return nil })
+	if err != nil {
 		p.t.Fatal(err)
 	}
 }
@@ -87,7 +88,8 @@ func batchOf(edit func(*kmsg.RecordBatch), words ...string) []byte {
 func produceRequest(first int32, batches ...[]byte) *kmsg.ProduceRequest {
 	topic := kmsg.ProduceRequestTopic{Topic: "t"}
 	for i, b := range batches {
-		topic.Partitions = append(topic.Partitions, kmsg.ProduceRequestTopicPartition{Partition: first + int32(i), Records: b})
+		topic.Partitions = append(topic.Partitions,
+			kmsg.ProduceRequestTopicPartition{Partition: first + int32(i), Records: b})
 	}
 	return &kmsg.ProduceRequest{Acks: -1, Topics: []kmsg.ProduceRequestTopic{topic}}
 }
@@ -95,7 +97,8 @@ func produceRequest(first int32, batches ...[]byte) *kmsg.ProduceRequest {
 // send produces to partitions from first on, and returns their offsets or errors.
 func (p *partitioned) send(first int32, batches ...[]byte) string {
 	var all []string
-	for _, a := range p.produce(p.t.Context(), produceRequest(first, batches...)).(*kmsg.ProduceResponse).Topics[0].Partitions {
+	response := p.produce(p.t.Context(), produceRequest(first, batches...)).(*kmsg.ProduceResponse)
+	for _, a := range response.Topics[0].Partitions {
 		if all = append(all, fmt.Sprint(a.BaseOffset)); a.ErrorCode != 0 {
 			all[len(all)-1] = kerr.TypedErrorForCode(a.ErrorCode).Message
 		}
@@ -112,7 +115,8 @@ func (p *partitioned) get(r kmsg.FetchRequest, partitionBytes int32, offsets ...
 	}
 	var all []string
 	for i, a := range p.fetch(p.t.Context(), &r).(*kmsg.FetchResponse).Topics[0].Partitions {
-		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: offsets[i]}, &a, kgo.DefaultDecompressor(), nil)
+		from := kgo.ProcessFetchPartitionOpts{Offset: offsets[i]}
+		got, next := kgo.ProcessFetchPartition(from, &a, kgo.DefaultDecompressor(), nil)
 		var text strings.Builder
 		for _, record := range got.Records {
 			fmt.Fprintf(&text, "%.4s ", record.Value)
@@ -130,7 +134,9 @@ var ample = kmsg.FetchRequest{MaxBytes: math.MaxInt32}
 func TestProduceAnswersEachPartition(t *testing.T) {
 	withPartitions(t, func(p *partitioned) {
 		numbered := func(epoch int16, first int32) []byte {
-			return batchOf(func(b *kmsg.RecordBatch) { b.ProducerID, b.ProducerEpoch, b.FirstSequence = 7, epoch, first }, "a", "b")
+			return batchOf(func(b *kmsg.RecordBatch) {
+				b.ProducerID, b.ProducerEpoch, b.FirstSequence = 7, epoch, first
+			}, "a", "b")
 		}
 		good := batchOf(nil, "a")
 		p.want(p.send(13, batchOf(nil, "a", "b\n"), batchOf(nil, strings.Repeat("x", dc.MaxValueBytes+1)), good, good),
@@ -173,7 +179,8 @@ func TestARequestDecompressesOnlySoMuch(t *testing.T) {
 				codes[a.ErrorCode]++
 			}
 		}
-		const least, atOnce = dc.MaxKafkaDecompressedBytes / dc.MaxKafkaBatchBytes, dc.MaxKafkaDecompressionMemory / records.DecompressBytes
+		const least = dc.MaxKafkaDecompressedBytes / dc.MaxKafkaBatchBytes
+		const atOnce = dc.MaxKafkaDecompressionMemory / records.DecompressBytes
 		if ok := codes[0]; ok < least || ok > least+atOnce || ok+codes[kerr.RequestTimedOut.Code] != 64 {
 			t.Errorf("the codes and their numbers: %v", codes)
 		}
@@ -206,7 +213,8 @@ func TestFetchWaitsForItsBytes(t *testing.T) {
 	withPartitions(t, func(p *partitioned) {
 		timed := func(minBytes int32, offsets ...int64) string {
 			began := time.Now()
-			got := p.get(kmsg.FetchRequest{MaxBytes: dc.MiB, MinBytes: minBytes, MaxWaitMillis: 20_000}, dc.MiB, offsets...)
+			request := kmsg.FetchRequest{MaxBytes: dc.MiB, MinBytes: minBytes, MaxWaitMillis: 20_000}
+			got := p.get(request, dc.MiB, offsets...)
 			return fmt.Sprint(got, " after ", time.Since(began))
 		}
 		p.want(timed(1, 0, 0), "0/0|0/0 after 20s")
@@ -230,6 +238,8 @@ func TestAConsumerGetsPastWhatCompactionHasRemoved(t *testing.T) {
 		p.set(func(s *client.TopicSettings) { s.Compact = time.Minute })
 		time.Sleep(time.Hour)
 		p.want(p.get(ample, dc.MiB, 0), "2 6/6")
-		p.want(p.get(ample, dc.MiB, 3), "6/6")
+		began := time.Now()
+		p.want(p.get(kmsg.FetchRequest{MaxBytes: dc.MiB, MinBytes: 1, MaxWaitMillis: 500}, dc.MiB, 3), "6/6")
+		p.want(time.Since(began).String(), "500ms")
 	})
 }

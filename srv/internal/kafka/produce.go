@@ -80,7 +80,7 @@ func (p *production) answer(
 	answer.ErrorCode, answer.ErrorMessage = produceCode(err), errorMessage(err)
 	// Without acks, only the end of the connection tells of a failure. And a batch that will be sent again must not be
 	// overtaken by those that are on their way: a partition that does not know their producer yet would accept them.
-	if p.request.Acks == 0 || kerr.IsRetriable(kerr.ErrorForCode(answer.ErrorCode)) && (b == nil || b.Idempotent()) {
+	if p.request.Acks == 0 || b != nil && b.Idempotent() && kerr.IsRetriable(kerr.ErrorForCode(answer.ErrorCode)) {
 		p.failure.Store(new(fmt.Errorf("producing to %.80q failed: %w", topic, err)))
 	}
 	return answer

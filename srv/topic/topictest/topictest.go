@@ -74,7 +74,9 @@ func New(t testing.TB) *World {
 
 // Client makes the front of a node.
 func (w *World) Client(n dc.NodeID) *client.Topics {
-	cfg := client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012, Format013: w.format013}
+	cfg := client.Config{
+		Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012, Format013: w.format013,
+	}
 	t := client.NewTopics(client.New(cfg), &w.names)
 	if n == 1 && w.service != nil {
 		t.Nearby, t.Leaders = w.service, w.service

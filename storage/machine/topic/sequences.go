@@ -10,7 +10,7 @@ import (
 
 // A partition remembers the last publishes of each Kafka producer (KIP-98), apart for each user. A producer's id
 // selects one of a fixed number of rows, and a full row forgets the producer that has been silent longest. That bounds
-// both the state and the work of a command. The rows begin like a [seen], so they expire and are dropped in the same way.
+// both the state and the work of a command. The rows begin like a [seen], so they expire and are dropped like one.
 const (
 	producersPerRow = 8
 	producerRows    = dc.MaxKafkaProducers / producersPerRow

@@ -48,7 +48,7 @@ func (s *step) upgradeLog(topic uint64, old *command.TopicV1State) (did bool) {
 		p.First, p.Head.First, p.Head.Next = first.Offset, first, first
 	}
 	rows, size := 0, 0
-	var b batch.Builder
+	b := batch.Builder{OmitTimes: true}
 	legacy.TakeBatches(s, topic, p.Head.Next.Byte, func(timeMs int64, lines []byte) bool {
 		for line := range bytes.Lines(lines) {
 			b.Add(&message.Message{Value: line[:len(line)-1]})

@@ -117,7 +117,7 @@ func (b *Batch) read(record []byte, index int32, m *message.Message) error {
 	m.Key, m.Value = r.VarintBytes(), r.VarintBytes()
 	headers := r.Varint()
 	if headers > dc.MaxTopicHeaderBytes {
-		return refuse(kerr.MessageTooLarge, "the headers of record %d exceed the limit of %d bytes (MaxTopicHeaderBytes)",
+		return refuse(kerr.MessageTooLarge, "the headers of record %d exceed %d bytes (MaxTopicHeaderBytes)",
 			index+1, dc.MaxTopicHeaderBytes)
 	}
 	for ; headers > 0 && r.Ok(); headers-- {

@@ -226,7 +226,9 @@ func TestRecordsWithoutHeadersAllocateNothing(t *testing.T) {
 
 func FuzzBatch(f *testing.F) {
 	for _, codec := range codecs {
-		f.Add(sampleBatch(func(b *kmsg.RecordBatch) { b.Attributes, b.Records = codec.number, codec.compress(b.Records) }))
+		f.Add(sampleBatch(func(b *kmsg.RecordBatch) {
+			b.Attributes, b.Records = codec.number, codec.compress(b.Records)
+		}))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if _, _ = decode(data); len(data) < HeaderBytes {
@@ -240,7 +242,8 @@ func FuzzBatch(f *testing.F) {
 			return
 		}
 		again, err := decode(encode(messages))
-		if diff := cmp.Diff(again, messages, cmpopts.EquateEmpty()); diff != "" && !errors.Is(err, kerr.MessageTooLarge) {
+		diff := cmp.Diff(again, messages, cmpopts.EquateEmpty())
+		if diff != "" && !errors.Is(err, kerr.MessageTooLarge) {
 			t.Fatal(err, diff)
 		}
 	})
