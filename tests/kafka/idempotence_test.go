@@ -87,6 +87,9 @@ func TestAnIdempotentProducersMessagesArriveOnceAndInOrder(t *testing.T) {
 		for goal := acked.Load() + 6000; acked.Load() < goal && ctx.Err() == nil; { // more than were buffered
 			time.Sleep(10 * time.Millisecond)
 		}
+		if ctx.Err() != nil {
+			t.Errorf("the producer does not go on without node %s\n%s", node, c.Logs())
+		}
 		c.dcctl(t, "local", "start", node)
 	}
 	finish()

@@ -130,6 +130,17 @@ func TestMessages(t *testing.T) {
 		}
 	})
 
+	t.Run("the quota holds", func(t *testing.T) {
+		must(t, createTopic(t, cl, "small", 1))
+		must(t, os.WriteFile(c.path("topics/small/.dc/ctl"), []byte("quota bytes 10K\n"), 0))
+		for i, want := range []error{nil, kerr.PolicyViolation} {
+			err := cl.ProduceSync(soon(t), &kgo.Record{Topic: "small", Value: make([]byte, 6000)}).FirstErr()
+			if !errors.Is(err, want) {
+				t.Errorf("record %d: got %v, want %v", i, err, want)
+			}
+		}
+	})
+
 	t.Run("transactions are refused", func(t *testing.T) {
 		request := &kmsg.InitProducerIDRequest{TransactionalID: new("tx")}
 		response, err := request.RequestWith(soon(t), cl.SeedBrokers()[0])
