@@ -102,6 +102,17 @@ func (t *Topics) checkFraming(ctx context.Context, l *layout, f message.Framing)
 // newGroupsWait is how long new partitions wait for groups that are being made, before they make do with those there are.
 const newGroupsWait = 6 * time.Second
 
+// AwaitGroups has the Raft groups for n partitions made, and returns those that can be used after a few seconds.
+func (t *Topics) AwaitGroups(ctx context.Context, n int) ([]dc.GroupID, error) {
+	began := time.Now()
+	usable, coming, err := t.meta.TopicGroups(ctx, n)
+	for err == nil && coming && time.Since(began) < newGroupsWait &&
+		retry.Sleep(ctx, retry.Around(100*time.Millisecond)) {
+		usable, coming, err = t.meta.TopicGroups(ctx, n)
+	}
+	return usable, err
+}
+
 // spread gives the groups of n partitions: those there are stay, each new one goes where the topic has fewest.
 func (t *Topics) spread(ctx context.Context, l *layout, n int) ([]uint64, error) {
 	switch have := int(l.partitions()); {
@@ -112,12 +123,7 @@ func (t *Topics) spread(ctx context.Context, l *layout, n int) ([]uint64, error)
 			"the topic has %d partitions; the number can only grow, up to %d (MaxTopicPartitions)",
 			have, dc.MaxTopicPartitions)
 	}
-	began := time.Now()
-	usable, coming, err := t.meta.TopicGroups(ctx, n)
-	for err == nil && coming && time.Since(began) < newGroupsWait &&
-		retry.Sleep(ctx, retry.Around(100*time.Millisecond)) {
-		usable, coming, err = t.meta.TopicGroups(ctx, n)
-	}
+	usable, err := t.AwaitGroups(ctx, n)
 	if err != nil {
 		return nil, err
 	}

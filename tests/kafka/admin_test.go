@@ -47,7 +47,7 @@ func TestAdministration(t *testing.T) {
 	})
 
 	t.Run("what cannot be honoured makes no topic", func(t *testing.T) {
-		must(t, createTopic(t, cl, "taken", -1))
+		must(t, createTopic(t, cl, "taken", -1, "retention.ms", "9223372036854775807"))
 		for _, tt := range []struct {
 			name       string
 			partitions int32

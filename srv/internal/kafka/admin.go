@@ -25,22 +25,24 @@ func newSettings() client.TopicSettings {
 
 // create makes a topic, and removes it again if its settings fail.
 func (c *conn) create(ctx context.Context, name string, wanted client.TopicSettings) error {
+	if wanted.Partitions > 1 { // making their groups can take seconds, in which no client must see a single partition
+		if _, err := c.topic(ctx, name); err == nil {
+			return dc.Errorf(dc.Exists, "topic.mkdir", name, "the topic exists")
+		}
+		if _, err := c.cfg.Topics.AwaitGroups(ctx, wanted.Partitions); err != nil {
+			return err
+		}
+	}
 	d, err := c.cfg.Topics.Create(ctx, name, topicMode)
 	if err != nil {
 		return err
 	}
-	set := func(partitions int) error {
-		return c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
-			s.Partitions, s.Framing, s.Compact = max(s.Partitions, partitions), wanted.Framing, wanted.Compact
-			s.Retention, s.RetentionBytes = wanted.Retention, wanted.RetentionBytes
-			s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
-			return nil
-		})
-	}
-	// Partitions come second, because making their groups can take seconds.
-	if err = set(1); err == nil && wanted.Partitions > 1 {
-		err = set(wanted.Partitions)
-	}
+	err = c.cfg.Topics.Set(ctx, d, func(s *client.TopicSettings) error {
+		s.Partitions, s.Framing, s.Compact = max(s.Partitions, wanted.Partitions), wanted.Framing, wanted.Compact
+		s.Retention, s.RetentionBytes = wanted.Retention, wanted.RetentionBytes
+		s.SegmentBytes = cmp.Or(wanted.SegmentBytes, s.SegmentBytes)
+		return nil
+	})
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
 		defer cancel()

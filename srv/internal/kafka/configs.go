@@ -41,7 +41,7 @@ func settingsOf(configs []kmsg.CreateTopicsRequestTopicConfig, partitions int) (
 	for _, config := range configs {
 		name, value := config.Name, strings.TrimSpace(text(config.Value))
 		n, err := strconv.ParseInt(value, 10, 64)
-		millis := time.Duration(min(n, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+		millis := time.Duration(min(n, dc.MaxTopicRetention.Milliseconds())) * time.Millisecond
 		bound, bounded := upperBounds[name]
 		valid := err == nil && n >= 0
 		switch {

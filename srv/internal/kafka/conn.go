@@ -28,11 +28,12 @@ type conn struct {
 	clientID string // of the present request
 	// closing, if a handler sets it, is why the connection ends after the response.
 	closing error
-	fetched int64 // what the present response holds of Server.fetchMemory
+	fetched int64 // what the present response holds of fetchMemory
 	// release returns the present request's memory early, for a handler that will wait long and needs it no more.
 	release func()
 
-	coordinators *coordinators
+	memory, fetchMemory share // the caller's, for requests and for responses to Fetch
+	coordinators        *coordinators
 }
 
 // decodedPerByte is about how much memory kmsg takes for each byte of a request that consists of empty items.

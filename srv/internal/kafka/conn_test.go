@@ -53,7 +53,7 @@ func dial(ctx context.Context) *wire {
 	}
 	var server net.Conn
 	w.Conn, server = net.Pipe()
-	go func() { defer close(w.done); s.serveConn(ctx, server) }()
+	go func() { defer close(w.done); s.serveConn(ctx, server, nil) }()
 	return w
 }
 
@@ -179,4 +179,15 @@ func FuzzRequests(f *testing.F) {
 		_, _ = io.Copy(io.Discard, w)
 		<-w.done // without a panic
 	})
+}
+
+func TestOneUserCannotTakeAllMemory(t *testing.T) {
+	p := newPool(100)
+	first, second, third := p.shareOf(1), p.shareOf(2), p.shareOf(3)
+	if !first.TryAcquire(50) || p.shareOf(1).TryAcquire(1) || !second.TryAcquire(50) || third.TryAcquire(1) {
+		t.Fatal("want half for each of two users, and no more")
+	}
+	if first.Release(50); !third.TryAcquire(50) {
+		t.Error("a refusal has kept some of the user's share")
+	}
 }

@@ -36,12 +36,13 @@ type partitioned struct {
 func withPartitions(t *testing.T, test func(p *partitioned)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &partitioned{t: t, world: topictest.New(t)}
-		p.conn = &conn{Server: New(Config{Topics: p.world.Client(1)})}
+		p.conn = &conn{Server: New(Config{Topics: p.world.Client(1), Now: func() time.Time { return time.Time{} }})}
+		p.fetchMemory = p.fetchPool.shareOf(0)
 		p.d, _ = p.cfg.Topics.Create(t.Context(), "t", 0o755)
 		p.set(func(s *client.TopicSettings) { s.Partitions = 16 })
 		test(p)
 		p.releaseFetched()
-		if !p.fetchMemory.TryAcquire(dc.MaxKafkaFetchMemory) ||
+		if !p.fetchPool.all.TryAcquire(dc.MaxKafkaFetchMemory) ||
 			!p.decompressionMemory.TryAcquire(dc.MaxKafkaDecompressionMemory) {
 			t.Error("memory was not given back")
 		}

@@ -145,11 +145,12 @@ func (c *conn) stat(ctx context.Context, name string) (st client.TopicStat, err 
 		if d, err = c.topic(ctx, name); err == nil {
 			st, err = c.cfg.Topics.Stat(ctx, d)
 		}
-		age := time.UnixMilli(c.cfg.Client.Clock()).Sub(d.Created).Abs()
 		untouched := st.Settings.Framing == message.Line && len(st.Partitions) == 1 && st.Total().Next == 0
-		if err != nil || !untouched || age > settingUp || !retry.Sleep(ctx, settingUp/20) {
+		if err != nil || !untouched || !c.isNew(d) || !retry.Sleep(ctx, settingUp/20) {
 			break
 		}
 	}
 	return st, err
 }
+
+func (c *conn) isNew(d client.Descriptor) bool { return c.cfg.Now().Sub(d.Created).Abs() < settingUp }

@@ -80,7 +80,8 @@ func (p *production) answer(
 	answer.ErrorCode, answer.ErrorMessage = produceCode(err), errorMessage(err)
 	// Without acks, only the end of the connection tells of a failure. And a batch that will be sent again must not be
 	// overtaken by those that are on their way: a partition that does not know their producer yet would accept them.
-	if p.request.Acks == 0 || b != nil && b.Idempotent() && kerr.IsRetriable(kerr.ErrorForCode(answer.ErrorCode)) {
+	retried := kerr.IsRetriable(kerr.ErrorForCode(answer.ErrorCode))
+	if p.request.Acks == 0 || retried && (b == nil || b.Idempotent()) {
 		p.failure.Store(new(fmt.Errorf("producing to %.80q failed: %w", topic, err)))
 	}
 	return answer
@@ -99,6 +100,9 @@ func (p *production) parse(data []byte) (*records.Batch, error) {
 // append returns the offset of the batch's first record, or -1 with an error.
 func (p *production) append(ctx context.Context, topic string, partition uint32, b *records.Batch) (int64, error) {
 	d, err := p.topic(ctx, topic)
+	if err == nil && p.isNew(d) {
+		_, err = p.stat(ctx, topic) // it waits for the topic's settings
+	}
 	if err != nil {
 		return -1, err
 	}

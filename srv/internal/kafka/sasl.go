@@ -27,8 +27,16 @@ func (c *conn) admitAnonymous(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, dc.KafkaLoginTimeout)
 	defer cancel()
 	if caller, err := c.cfg.Anonymous(ctx); err == nil {
-		c.caller = caller
+		_ = c.admit(ctx, caller) // the client must then log in
 	}
+}
+
+func (c *conn) admit(ctx context.Context, caller Caller) error {
+	p, err := caller(ctx)
+	if err == nil {
+		c.caller, c.memory, c.fetchMemory = caller, c.requestPool.shareOf(p.UID), c.fetchPool.shareOf(p.UID)
+	}
+	return err
 }
 
 func (c *conn) saslHandshake(_ context.Context, r *kmsg.SASLHandshakeRequest) kmsg.Response {
@@ -73,8 +81,9 @@ func (c *conn) login(ctx context.Context, token []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, dc.KafkaLoginTimeout)
 	defer cancel()
 	caller, err := c.cfg.Login(ctx, parts[1], parts[2])
-	if err == nil {
-		c.caller, c.sasl = caller, saslDone
+	if err != nil {
+		return err
 	}
-	return err
+	c.sasl = saslDone
+	return c.admit(ctx, caller)
 }

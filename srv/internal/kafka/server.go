@@ -21,6 +21,7 @@ type Config struct {
 	Node    dc.NodeID
 	Cluster string
 	Log     *slog.Logger
+	Now     func() time.Time // the cluster's time
 	Client  *client.Client
 	Topics  *client.Topics
 	// Authorize judges a path below /dc by the policy.
@@ -45,19 +46,19 @@ type Broker struct {
 
 // A Server is one node's broker.
 type Server struct {
-	cfg    Config
-	apis   map[kmsg.Key]api
-	memory *semaphore.Weighted // of requests
+	cfg  Config
+	apis map[kmsg.Key]api
 
-	decompressionMemory, fetchMemory *semaphore.Weighted
+	requestPool, fetchPool *pool
+	decompressionMemory    *semaphore.Weighted
 }
 
 // New makes a server, which costs nothing until it serves.
 func New(cfg Config) *Server {
 	return &Server{
-		cfg: cfg, apis: apis(), memory: semaphore.NewWeighted(dc.MaxKafkaRequestMemory),
+		cfg: cfg, apis: apis(),
+		requestPool: newPool(dc.MaxKafkaRequestMemory), fetchPool: newPool(dc.MaxKafkaFetchMemory),
 		decompressionMemory: semaphore.NewWeighted(dc.MaxKafkaDecompressionMemory),
-		fetchMemory:         semaphore.NewWeighted(dc.MaxKafkaFetchMemory),
 	}
 }
 

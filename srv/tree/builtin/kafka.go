@@ -14,7 +14,7 @@ func (b *set) kafkaTree() tree.Tree {
 		front := frontend.New("kafka", env)
 		server := kafka.New(kafka.Config{
 			Node: env.Node, Cluster: env.Cluster, Log: env.Log, Client: env.Client, Topics: b.topics,
-			Authorize: env.Authorize,
+			Authorize: env.Authorize, Now: env.Now,
 			Login: func(ctx context.Context, user, password string) (kafka.Caller, error) {
 				return kafkaCaller(front.Password(ctx, user, password))
 			},

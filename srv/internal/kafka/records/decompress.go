@@ -56,7 +56,7 @@ func (b *Batch) Decompress() error {
 	case codecSnappy: // with or without xerial's framing
 		plain, err = xerial.DecodeCapped(buf[:0], b.Records)
 	case codecLZ4:
-		plain, err = fill(buf[:], lz4.NewReader(bytes.NewReader(b.Records)))
+		plain, err = fill(buf[:], lz4.NewReader(&fewReads{bytes.NewReader(b.Records), maxLZ4Reads}))
 	case codecZstd:
 		var d *zstd.Decoder
 		if d, err = zstdDecoder(); err == nil {
@@ -86,4 +86,20 @@ func fill(buf []byte, r io.Reader) (_ []byte, err error) {
 		err = nil
 	}
 	return buf[:size], err
+}
+
+// maxLZ4Reads is enough for a batch in blocks of 1 KiB. Clients use blocks of 64 KiB or more.
+const maxLZ4Reads = 3 * dc.MaxKafkaBatchBytes / dc.KiB
+
+// fewReads bounds the depth of lz4's reader, which calls itself for each header of a legacy frame.
+type fewReads struct {
+	io.Reader
+	left int
+}
+
+func (r *fewReads) Read(b []byte) (int, error) {
+	if r.left--; r.left < 0 {
+		return 0, errors.New("too many blocks or frames")
+	}
+	return r.Reader.Read(b)
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"testing"
 
@@ -247,4 +248,14 @@ func FuzzBatch(f *testing.F) {
 			t.Fatal(err, diff)
 		}
 	})
+}
+
+func TestFrameHeadersOfLZ4DoNotGrowTheStack(t *testing.T) {
+	defer debug.SetMaxStack(debug.SetMaxStack(16 * dc.MiB)) // the test crashes beyond it
+	_, err := decode(sampleBatch(func(b *kmsg.RecordBatch) {
+		b.Attributes, b.Records = codecLZ4, bytes.Repeat([]byte{0x02, 0x21, 0x4c, 0x18}, dc.MiB)
+	}))
+	if !errors.Is(err, kerr.InvalidRecord) {
+		t.Errorf("got %v", err)
+	}
 }
