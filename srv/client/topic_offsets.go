@@ -49,7 +49,8 @@ func (t *Topics) Coordinate(ctx context.Context) (epoch uint64, over <-chan stru
 func (t *Topics) KafkaGroups(ctx context.Context, d Descriptor) ([]string, error) {
 	r, err := topicCall(ctx, t.c.Query, d.Group,
 		func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicGroupsReply, error) {
-			return c.Groups(ctx, &dcpb.TopicGroupsRequest{Header: h, Topic: d.ID, Limit: dc.MaxTopicGroups, OnlyKafka: true})
+			return c.Groups(ctx,
+				&dcpb.TopicGroupsRequest{Header: h, Topic: d.ID, Limit: dc.MaxTopicGroups, OnlyKafka: true})
 		})
 	return r.GetNames(), wrap(err, "topic.groups", d.Name)
 }
@@ -60,7 +61,9 @@ func (t *Topics) Offsets(ctx context.Context, d Descriptor, group string) ([]*co
 	return t.offsets(ctx, d, group, false)
 }
 
-func (t *Topics) offsets(ctx context.Context, d Descriptor, group string, asMember bool) ([]*command.TopicOffset, error) {
+func (t *Topics) offsets(
+	ctx context.Context, d Descriptor, group string, asMember bool,
+) ([]*command.TopicOffset, error) {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	var found [][]*command.TopicOffset
@@ -69,7 +72,8 @@ func (t *Topics) offsets(ctx context.Context, d Descriptor, group string, asMemb
 		return together(len(l.groups), func(i int) error {
 			r, err := topicCall(ctx, t.c.Query, l.groups[i],
 				func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicOffsetsReply, error) {
-					return c.Offsets(ctx, &dcpb.TopicOffsetsRequest{Header: h, Topic: l.ref, Group: group, AsMember: asMember})
+					return c.Offsets(ctx,
+						&dcpb.TopicOffsetsRequest{Header: h, Topic: l.ref, Group: group, AsMember: asMember})
 				})
 			found[i] = r.GetOffsets()
 			return t.notYet(ctx, d, group, l.groups[i], err)
@@ -87,7 +91,8 @@ func (t *Topics) OpenKafkaGroup(ctx context.Context, d Descriptor, group string)
 	_, err := t.offsets(ctx, d, group, true)
 	if errors.Is(err, dc.NotFound) {
 		p, _ := dc.PrincipalOf(ctx)
-		if err = t.CreateOwnedGroup(ctx, d, group, p.UID, p.GID, kafkaGroupMode); err == nil || errors.Is(err, dc.Exists) {
+		err = t.CreateOwnedGroup(ctx, d, group, p.UID, p.GID, kafkaGroupMode)
+		if err == nil || errors.Is(err, dc.Exists) {
 			_, err = t.offsets(ctx, d, group, true)
 		}
 	}
@@ -108,7 +113,8 @@ func (t *Topics) Commit(
 	if l == nil {
 		return 0, wrap(err, "topic.commit", groupPath(d, group))
 	}
-	offsets = slices.DeleteFunc(slices.Clone(offsets), func(o *command.TopicOffset) bool { return o.Partition >= l.partitions() })
+	offsets = slices.DeleteFunc(slices.Clone(offsets),
+		func(o *command.TopicOffset) bool { return o.Partition >= l.partitions() })
 	if len(offsets) == 0 {
 		return l.partitions(), nil
 	}
@@ -140,7 +146,8 @@ func (t *Topics) commit(
 				if len(offsets) > 0 && len(c.Offsets) == 0 {
 					return nil
 				}
-				_, err := t.change(ctx, l.groups[i], &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Commit{Commit: c}})
+				_, err := t.change(ctx, l.groups[i],
+					&command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Commit{Commit: c}})
 				return err
 			})
 		})

@@ -15,7 +15,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{dcpb.Topics_Deliver_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.Topics", "Change", "Receipt", "Stat", "Fetch", "Follow", "Groups", "GroupSettings",
-		"GroupStat", "Take", "Settle", "Wait")
+		"GroupStat", "Offsets", "Take", "Settle", "Wait")
 	workerSuites["topics"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTopics(t, w)
 		f.reads(t)
@@ -165,6 +165,8 @@ func (f *workerTopics) settings(t *testing.T) {
 		return topicChange(f.shared,
 			&command.TopicCommand{Op: &command.TopicCommand_Seek{Seek: &command.TopicSeek{Name: name}}})
 	}
+	commit := topicChange(f.shared,
+		&command.TopicCommand{Op: &command.TopicCommand_Commit{Commit: &command.TopicCommit{Name: "bobs", Claim: true}}})
 	set := &command.TopicCommand_Set{Set: &command.TopicSet{Settings: &command.TopicSettings{
 		Version:     1,
 		RetentionMs: 1,
@@ -191,6 +193,7 @@ func (f *workerTopics) settings(t *testing.T) {
 		{"the same in a new group", alice, change, putGroup(f.writable, "new", true, deadLettersTo(f.shared)), refused},
 		{"seeking in an open group", alice, change, seek("all"), succeeds},
 		{"seeking in a private group", alice, change, seek("bobs"), refused},
+		{"committing in a private group", alice, change, commit, refused},
 		{"removing another's group", alice, change, dropGroup("all"), refused},
 		{"removing her own", alice, change, dropGroup("hers"), succeeds},
 	})

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -23,6 +22,16 @@ const groupPartitions = 6
 
 func TestGroups(t *testing.T) {
 	c := start(t)
+	// Otherwise the cluster may move the leadership to spread its load, and members would have to join again.
+	c.dcctl(t, "group", "move", "topic/0", "--leader", "n2")
+	cl := c.client(t)
+	waitUntil(t, func() error {
+		found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: "any"}).RequestWith(soon(t), cl)
+		if err == nil && found.NodeID != 2 {
+			return fmt.Errorf("the coordinator is %+v", found)
+		}
+		return err
+	})
 	t.Run("together", func(t *testing.T) {
 		for name, test := range map[string]func(*testing.T){
 			"eager":       func(t *testing.T) { membersShare(t, c, "eager", kgo.RangeBalancer()) },
@@ -72,6 +81,19 @@ func newTeam(t *testing.T, c *cluster, name string) *team {
 	return m
 }
 
+// A mortalConn sends nothing once dead returns an error.
+type mortalConn struct {
+	net.Conn
+	dead func() error
+}
+
+func (c mortalConn) Write(b []byte) (int, error) {
+	if err := c.dead(); err != nil {
+		return 0, err
+	}
+	return c.Conn.Write(b)
+}
+
 // join starts consumer n, which commits after each poll. It leaves the group, or dies without a word.
 func (m *team) join(n int, balancer kgo.GroupBalancer) (leave, die func()) {
 	owned := map[int32]bool{}
@@ -95,14 +117,11 @@ func (m *team) join(n int, balancer kgo.GroupBalancer) (leave, die func()) {
 		kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
 		kgo.OnPartitionsAssigned(note(true)), kgo.OnPartitionsRevoked(note(false)), kgo.OnPartitionsLost(note(false)),
 		kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-			if alive.Err() != nil {
-				return nil, errors.New("the consumer is dead")
-			}
 			nc, err := new(net.Dialer).DialContext(ctx, network, address)
-			if err == nil {
-				context.AfterFunc(alive, func() { _ = nc.Close() })
+			if err != nil {
+				return nil, err
 			}
-			return nc, err
+			return mortalConn{nc, alive.Err}, nil
 		}))
 	polling, stop := context.WithCancel(alive)
 	var running sync.WaitGroup
@@ -114,7 +133,7 @@ func (m *team) join(n int, balancer kgo.GroupBalancer) (leave, die func()) {
 				m.seen[string(r.Value)] = true
 			}
 			m.mu.Unlock()
-			_ = cl.CommitRecords(alive, records...) // after a failure the messages come again, or later ones are committed
+			_ = cl.CommitRecords(alive, records...) // a later commit makes up for a failure
 			cl.AllowRebalance()
 		}
 	})
@@ -202,7 +221,8 @@ func coordinatorIsKilled(t *testing.T, c *cluster) {
 	defer watcher.Wait()
 	defer stop()
 	watcher.Go(func() {
-		for last := slices.Repeat([]int64{-1}, groupPartitions); watching.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		last := slices.Repeat([]int64{-1}, groupPartitions)
+		for ; watching.Err() == nil; time.Sleep(10 * time.Millisecond) {
 			now, err := fetchOffsets(watching, m.cl, m.name, m.name, groupPartitions)
 			if err != nil {
 				continue

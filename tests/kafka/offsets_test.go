@@ -42,7 +42,8 @@ func (s *speaker) join(edits ...func(*kmsg.JoinGroupRequest)) error {
 	subscription := kmsg.ConsumerMemberMetadata{Topics: []string{s.topic}}
 	r := &kmsg.JoinGroupRequest{
 		Group: s.group, MemberID: s.member, SessionTimeoutMillis: 300_000, RebalanceTimeoutMillis: 300_000,
-		ProtocolType: "consumer", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
+		ProtocolType: "consumer",
+		Protocols:    []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
 	}
 	for _, edit := range edits {
 		edit(r)
@@ -57,7 +58,8 @@ func (s *speaker) join(edits ...func(*kmsg.JoinGroupRequest)) error {
 		return kerr.ErrorForCode(joined.ErrorCode)
 	}
 	s.generation = joined.Generation
-	synced, err := (&kmsg.SyncGroupRequest{Group: s.group, MemberID: s.member, Generation: s.generation}).RequestWith(soon(s.t), s.cl)
+	sync := &kmsg.SyncGroupRequest{Group: s.group, MemberID: s.member, Generation: s.generation}
+	synced, err := sync.RequestWith(soon(s.t), s.cl)
 	must(s.t, err)
 	return kerr.ErrorForCode(synced.ErrorCode)
 }

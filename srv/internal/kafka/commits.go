@@ -30,9 +30,10 @@ func (c *conn) offsetCommit(ctx context.Context, r *kmsg.OffsetCommitRequest) km
 		if err == nil {
 			partitions, err = c.commitTopic(ctx, who.Group, co.stamp(serial), t)
 		}
-		response.Topics[i].Topic = t.Topic
+		answer := &response.Topics[i]
+		answer.Topic = t.Topic
 		for _, p := range t.Partitions {
-			response.Topics[i].Partitions = append(response.Topics[i].Partitions, kmsg.OffsetCommitResponseTopicPartition{
+			answer.Partitions = append(answer.Partitions, kmsg.OffsetCommitResponseTopicPartition{
 				Partition: p.Partition, ErrorCode: groupCode(cmp.Or(err, checkCommit(p, partitions))),
 			})
 		}
@@ -98,7 +99,8 @@ func (c *conn) offsetFetch(ctx context.Context, r *kmsg.OffsetFetchRequest) kmsg
 			p := kmsg.OffsetFetchResponseTopicPartition{
 				Partition: n, Offset: -1, LeaderEpoch: -1, Metadata: new(""), ErrorCode: response.ErrorCode,
 			}
-			if i := slices.IndexFunc(found[name], func(o *command.TopicOffset) bool { return o.Partition == uint32(n) }); i >= 0 {
+			i := slices.IndexFunc(found[name], func(o *command.TopicOffset) bool { return o.Partition == uint32(n) })
+			if i >= 0 {
 				p.Offset, p.Metadata = found[name][i].Offset, new(string(found[name][i].Metadata))
 			}
 			t.Partitions = append(t.Partitions, p)

@@ -124,7 +124,8 @@ func (c *conn) describeGroup(ctx context.Context, name string, index groupIndex)
 	if len(stored[name]) == 0 {
 		return group.Description{State: "Dead"}, nil
 	}
-	idle := slices.DeleteFunc(slices.Clone(stored[name]), func(topic string) bool { return slices.Contains(hidden, topic) })
+	idle := slices.DeleteFunc(slices.Clone(stored[name]),
+		func(topic string) bool { return slices.Contains(hidden, topic) })
 	switch readable, err := c.offsetsIn(ctx, name, idle, dc.Denied); {
 	case err != nil:
 		return none, err

@@ -32,10 +32,12 @@ func (c *conn) joinGroup(ctx context.Context, r *kmsg.JoinGroupRequest) kmsg.Res
 		response.Generation = joined.Generation
 	}
 	for _, m := range joined.Members {
-		response.Members = append(response.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: m.Metadata})
+		response.Members = append(response.Members,
+			kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: m.Metadata})
 	}
-	switch kerr.ErrorForCode(response.ErrorCode) {
-	case kerr.GroupMaxSizeReached, kerr.InconsistentGroupProtocol, kerr.UnsupportedVersion: // the response has no text
+	switch kerr.ErrorForCode(response.ErrorCode) { // the response has no field for the reason
+	case kerr.GroupAuthorizationFailed, kerr.GroupMaxSizeReached, kerr.InconsistentGroupProtocol,
+		kerr.UnsupportedVersion:
 		c.cfg.Log.Info("refusing a member of a Kafka consumer group", "from", c.nc.RemoteAddr().String(),
 			"name", fmt.Sprintf("%.255s", name), "err", err)
 	}
@@ -47,7 +49,7 @@ func (c *conn) join(ctx context.Context, r *kmsg.JoinGroupRequest) (none group.J
 	if err != nil {
 		return none, err
 	}
-	if r.InstanceID != nil {
+	if text(r.InstanceID) != "" {
 		return none, refuse(kerr.UnsupportedVersion, "static membership (group.instance.id) is not supported")
 	}
 	host, _, _ := net.SplitHostPort(c.nc.RemoteAddr().String())
@@ -79,8 +81,8 @@ func (c *conn) join(ctx context.Context, r *kmsg.JoinGroupRequest) (none group.J
 	return co.Join(ctx, j)
 }
 
-// subscribedTopics reads the start of a consumer's metadata, which is the same in all versions. The rest is the leader's
-// business, and some clients get it wrong.
+// subscribedTopics reads the start of a consumer's metadata, which is the same in all versions. Only the group's
+// leader needs the rest.
 func subscribedTopics(metadata []byte) (topics []string) {
 	r := kbin.Reader{Src: metadata}
 	r.Int16() // the version

@@ -52,7 +52,8 @@ func kafkaGroup(rd storage.Reader, topic uint64, name string) (*command.TopicGro
 		return false
 	}
 	if p := g.Progress; p.Acked+p.Dead > 0 || slices.ContainsFunc(p.Cursors, inFlight) {
-		return nil, dc.Errorf(dc.Busy, "", "", "the consumer group is read through its files, so Kafka's clients cannot use it")
+		return nil, dc.Errorf(dc.Busy, "", "",
+			"the consumer group is read through its files, so Kafka's clients cannot use it")
 	}
 	return g, nil
 }
@@ -89,7 +90,8 @@ func (s *step) commit(c *command.TopicCommit) error {
 		if load(s, k, stored) && before(c.Stamp, stored.Stamp) { // a later commit has overtaken this one
 			continue
 		}
-		s.Set(k, codec.Encode(&command.TopicOffset{Partition: o.Partition, Offset: o.Offset, Metadata: o.Metadata, Stamp: c.Stamp}))
+		stored = &command.TopicOffset{Partition: o.Partition, Offset: o.Offset, Metadata: o.Metadata, Stamp: c.Stamp}
+		s.Set(k, codec.Encode(stored))
 		p := ReadPartition(s, s.topic, o.Partition)
 		Cursor(g.Progress, o.Partition).Next = max(p.First, min(uint64(max(0, o.Offset)), p.Next()))
 	}
@@ -107,8 +109,8 @@ func checkOffsets(offsets []*command.TopicOffset, local []uint32) error {
 		case !slices.Contains(local, o.Partition):
 			return dc.Errorf(dc.Invalid, "", "", "partition %d is not in this group", o.Partition)
 		case len(o.Metadata) > dc.MaxKafkaOffsetMetadata:
-			return dc.Errorf(dc.TooLarge, "", "", "the metadata of an offset has up to %d bytes (MaxKafkaOffsetMetadata)",
-				dc.MaxKafkaOffsetMetadata)
+			return dc.Errorf(dc.TooLarge, "", "",
+				"the metadata of an offset has up to %d bytes (MaxKafkaOffsetMetadata)", dc.MaxKafkaOffsetMetadata)
 		}
 	}
 	return nil

@@ -78,7 +78,9 @@ type Coordinator struct {
 
 // New makes a coordinator without groups.
 func New() *Coordinator {
-	return &Coordinator{groups: map[string][]*group{}, members: map[string]*member{}, budget: budget{users: map[uint32]usage{}}}
+	return &Coordinator{
+		groups: map[string][]*group{}, members: map[string]*member{}, budget: budget{users: map[uint32]usage{}},
+	}
 }
 
 // Close forgets all groups. Calls that wait, and later ones, fail with kerr.NotCoordinator.
@@ -236,7 +238,9 @@ func (c *Coordinator) forgetLocked(m *member) {
 }
 
 // Sync blocks until the leader has called it with the assignments, by member id, which the coordinator keeps.
-func (c *Coordinator) Sync(ctx context.Context, who Caller, generation int32, assignments map[string][]byte) (Synced, error) {
+func (c *Coordinator) Sync(
+	ctx context.Context, who Caller, generation int32, assignments map[string][]byte,
+) (Synced, error) {
 	answer := make(waiter[Synced], 1)
 	c.mu.Lock()
 	m, err := c.currentLocked(who, generation)
@@ -306,7 +310,7 @@ func (c *Coordinator) Names() (names []string) {
 	return names
 }
 
-// Describe returns the groups of a name for a user, the user's own first. The caller decides whether to show the others.
+// Describe returns the groups of a name for a user, the user's own first. The caller may have to hide the others.
 func (c *Coordinator) Describe(name string, uid uint32) (all []Description) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

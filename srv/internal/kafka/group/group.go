@@ -109,7 +109,8 @@ func (g *group) join(m *member, j Join, answer waiter[Joined]) error {
 
 func (g *group) accepts(m *member, j *Join) error {
 	for _, other := range g.members {
-		if other != m && (other.ProtocolType != j.ProtocolType || other.UID != j.UID && !slices.Equal(other.Topics, j.Topics)) {
+		intrudes := other.UID != j.UID && !slices.Equal(other.Topics, j.Topics)
+		if other != m && (other.ProtocolType != j.ProtocolType || intrudes) {
 			return kerr.InconsistentGroupProtocol
 		}
 	}

@@ -249,11 +249,13 @@ func TestUsersShareAGroupOnlyThroughATopic(t *testing.T) {
 }
 
 func TestAUsersLimitsSpareTheOthers(t *testing.T) {
-	for limit, size := range map[int]int{dc.MaxKafkaUserGroups: 0, dc.MaxKafkaUserMemory/(128*dc.KiB) - 1: 128 * dc.KiB} {
+	const large = 128 * dc.KiB
+	for limit, size := range map[int]int{dc.MaxKafkaUserGroups: 0, dc.MaxKafkaUserMemory/large - 1: large} {
 		inWorld(t, func(w world) {
 			join := func(uid uint32, n int) error {
 				c := w.consumer()
-				c.UID, c.Group, c.Protocols = uid, fmt.Sprint(n), []Protocol{{Name: "range", Metadata: make([]byte, size)}}
+				c.UID, c.Group = uid, fmt.Sprint(n)
+				c.Protocols = []Protocol{{Name: "range", Metadata: make([]byte, size)}}
 				return c.join().err
 			}
 			for n := range limit {
