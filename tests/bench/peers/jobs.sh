@@ -98,9 +98,9 @@ with_our_sbatch() {
 	trap 'for ctl in "$DC"/nodes/*/ctl; do echo "label cpu=" >"$ctl"; done' EXIT
 	soon sh -c '[ "$(sinfo -h -o %c)" = 20 ]'
 	local before
-	before=$(sacct -nX -s COMPLETED -S now-1days | wc -l)
+	before=$(sacct -nX -s COMPLETED -S now-1days -E now+1days | wc -l)
 	timed "$1"
-	[ "$(sacct -nX -s COMPLETED -S now-1days | wc -l)" = $((before + N)) ]
+	[ "$(sacct -nX -s COMPLETED -S now-1days -E now+1days | wc -l)" = $((before + N)) ]
 }
 by_dc_sbatch() { with_our_sbatch slurm_array; }
 by_dc_sbatch_jobs() { with_our_sbatch sbatch_jobs; }
