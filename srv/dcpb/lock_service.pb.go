@@ -82,7 +82,7 @@ func (x LockTxnOperation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOperation_Kind.Descriptor instead.
 func (LockTxnOperation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type LockWatchEvent_Kind int32
@@ -146,7 +146,7 @@ func (x LockWatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockWatchEvent_Kind.Descriptor instead.
 func (LockWatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{43, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{45, 0}
 }
 
 type LockReplaceRequest struct {
@@ -1642,6 +1642,110 @@ func (x *LockTxnsReply) GetTxns() []*LockTxnReply {
 	return nil
 }
 
+type LockKeysRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Dir           string                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Calls         []*command.KeyCall     `protobuf:"bytes,3,rep,name=calls,proto3" json:"calls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockKeysRequest) Reset() {
+	*x = LockKeysRequest{}
+	mi := &file_lock_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockKeysRequest) ProtoMessage() {}
+
+func (x *LockKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockKeysRequest.ProtoReflect.Descriptor instead.
+func (*LockKeysRequest) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *LockKeysRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LockKeysRequest) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *LockKeysRequest) GetCalls() []*command.KeyCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+type LockKeysReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcomes      []*command.KeyOutcome  `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"` // of the first calls; the others have not run
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockKeysReply) Reset() {
+	*x = LockKeysReply{}
+	mi := &file_lock_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockKeysReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockKeysReply) ProtoMessage() {}
+
+func (x *LockKeysReply) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockKeysReply.ProtoReflect.Descriptor instead.
+func (*LockKeysReply) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LockKeysReply) GetOutcomes() []*command.KeyOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
 type LockTxnCondition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1657,7 +1761,7 @@ type LockTxnCondition struct {
 
 func (x *LockTxnCondition) Reset() {
 	*x = LockTxnCondition{}
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1669,7 +1773,7 @@ func (x *LockTxnCondition) String() string {
 func (*LockTxnCondition) ProtoMessage() {}
 
 func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1682,7 +1786,7 @@ func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnCondition.ProtoReflect.Descriptor instead.
 func (*LockTxnCondition) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{19}
+	return file_lock_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockTxnCondition) GetPath() string {
@@ -1747,7 +1851,7 @@ type LockTxnOperation struct {
 
 func (x *LockTxnOperation) Reset() {
 	*x = LockTxnOperation{}
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1863,7 @@ func (x *LockTxnOperation) String() string {
 func (*LockTxnOperation) ProtoMessage() {}
 
 func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1876,7 @@ func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOperation.ProtoReflect.Descriptor instead.
 func (*LockTxnOperation) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20}
+	return file_lock_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockTxnOperation) GetKind() LockTxnOperation_Kind {
@@ -1822,7 +1926,7 @@ type LockTxnReply struct {
 
 func (x *LockTxnReply) Reset() {
 	*x = LockTxnReply{}
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1938,7 @@ func (x *LockTxnReply) String() string {
 func (*LockTxnReply) ProtoMessage() {}
 
 func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1951,7 @@ func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnReply.ProtoReflect.Descriptor instead.
 func (*LockTxnReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{21}
+	return file_lock_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockTxnReply) GetThen() bool {
@@ -1893,7 +1997,7 @@ type LockAcquireRequest struct {
 
 func (x *LockAcquireRequest) Reset() {
 	*x = LockAcquireRequest{}
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1905,7 +2009,7 @@ func (x *LockAcquireRequest) String() string {
 func (*LockAcquireRequest) ProtoMessage() {}
 
 func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1918,7 +2022,7 @@ func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireRequest.ProtoReflect.Descriptor instead.
 func (*LockAcquireRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{22}
+	return file_lock_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockAcquireRequest) GetHeader() *Header {
@@ -1979,7 +2083,7 @@ type LockAcquireReply struct {
 
 func (x *LockAcquireReply) Reset() {
 	*x = LockAcquireReply{}
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1991,7 +2095,7 @@ func (x *LockAcquireReply) String() string {
 func (*LockAcquireReply) ProtoMessage() {}
 
 func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2004,7 +2108,7 @@ func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireReply.ProtoReflect.Descriptor instead.
 func (*LockAcquireReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{23}
+	return file_lock_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockAcquireReply) GetFence() uint64 {
@@ -2026,7 +2130,7 @@ type LockAwaitRequest struct {
 
 func (x *LockAwaitRequest) Reset() {
 	*x = LockAwaitRequest{}
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2142,7 @@ func (x *LockAwaitRequest) String() string {
 func (*LockAwaitRequest) ProtoMessage() {}
 
 func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2155,7 @@ func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAwaitRequest.ProtoReflect.Descriptor instead.
 func (*LockAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{24}
+	return file_lock_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockAwaitRequest) GetHeader() *Header {
@@ -2095,7 +2199,7 @@ type LockReleaseRequest struct {
 
 func (x *LockReleaseRequest) Reset() {
 	*x = LockReleaseRequest{}
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2211,7 @@ func (x *LockReleaseRequest) String() string {
 func (*LockReleaseRequest) ProtoMessage() {}
 
 func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2224,7 @@ func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReleaseRequest.ProtoReflect.Descriptor instead.
 func (*LockReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{25}
+	return file_lock_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockReleaseRequest) GetHeader() *Header {
@@ -2168,7 +2272,7 @@ type LockGenerationRequest struct {
 
 func (x *LockGenerationRequest) Reset() {
 	*x = LockGenerationRequest{}
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2284,7 @@ func (x *LockGenerationRequest) String() string {
 func (*LockGenerationRequest) ProtoMessage() {}
 
 func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2297,7 @@ func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationRequest.ProtoReflect.Descriptor instead.
 func (*LockGenerationRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{26}
+	return file_lock_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockGenerationRequest) GetHeader() *Header {
@@ -2219,7 +2323,7 @@ type LockGenerationReply struct {
 
 func (x *LockGenerationReply) Reset() {
 	*x = LockGenerationReply{}
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2231,7 +2335,7 @@ func (x *LockGenerationReply) String() string {
 func (*LockGenerationReply) ProtoMessage() {}
 
 func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2244,7 +2348,7 @@ func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationReply.ProtoReflect.Descriptor instead.
 func (*LockGenerationReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{27}
+	return file_lock_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockGenerationReply) GetGeneration() uint64 {
@@ -2266,7 +2370,7 @@ type LockOpenSessionRequest struct {
 
 func (x *LockOpenSessionRequest) Reset() {
 	*x = LockOpenSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2382,7 @@ func (x *LockOpenSessionRequest) String() string {
 func (*LockOpenSessionRequest) ProtoMessage() {}
 
 func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2395,7 @@ func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{28}
+	return file_lock_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockOpenSessionRequest) GetHeader() *Header {
@@ -2332,7 +2436,7 @@ type LockOpenSessionReply struct {
 
 func (x *LockOpenSessionReply) Reset() {
 	*x = LockOpenSessionReply{}
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2448,7 @@ func (x *LockOpenSessionReply) String() string {
 func (*LockOpenSessionReply) ProtoMessage() {}
 
 func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2461,7 @@ func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionReply.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{29}
+	return file_lock_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockOpenSessionReply) GetSession() uint64 {
@@ -2388,7 +2492,7 @@ type LockKeepAliveRequest struct {
 
 func (x *LockKeepAliveRequest) Reset() {
 	*x = LockKeepAliveRequest{}
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2504,7 @@ func (x *LockKeepAliveRequest) String() string {
 func (*LockKeepAliveRequest) ProtoMessage() {}
 
 func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2517,7 @@ func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{30}
+	return file_lock_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockKeepAliveRequest) GetHeader() *Header {
@@ -2461,7 +2565,7 @@ type LockKeepAliveReply struct {
 
 func (x *LockKeepAliveReply) Reset() {
 	*x = LockKeepAliveReply{}
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2577,7 @@ func (x *LockKeepAliveReply) String() string {
 func (*LockKeepAliveReply) ProtoMessage() {}
 
 func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2590,7 @@ func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveReply.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{31}
+	return file_lock_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockKeepAliveReply) GetTtlMs() uint32 {
@@ -2507,7 +2611,7 @@ type LockEndSessionRequest struct {
 
 func (x *LockEndSessionRequest) Reset() {
 	*x = LockEndSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2623,7 @@ func (x *LockEndSessionRequest) String() string {
 func (*LockEndSessionRequest) ProtoMessage() {}
 
 func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2636,7 @@ func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockEndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{32}
+	return file_lock_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockEndSessionRequest) GetHeader() *Header {
@@ -2569,7 +2673,7 @@ type LockHoldsRequest struct {
 
 func (x *LockHoldsRequest) Reset() {
 	*x = LockHoldsRequest{}
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2685,7 @@ func (x *LockHoldsRequest) String() string {
 func (*LockHoldsRequest) ProtoMessage() {}
 
 func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2698,7 @@ func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsRequest.ProtoReflect.Descriptor instead.
 func (*LockHoldsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{33}
+	return file_lock_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LockHoldsRequest) GetHeader() *Header {
@@ -2649,7 +2753,7 @@ type LockHoldInfo struct {
 
 func (x *LockHoldInfo) Reset() {
 	*x = LockHoldInfo{}
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2765,7 @@ func (x *LockHoldInfo) String() string {
 func (*LockHoldInfo) ProtoMessage() {}
 
 func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2778,7 @@ func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldInfo.ProtoReflect.Descriptor instead.
 func (*LockHoldInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{34}
+	return file_lock_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LockHoldInfo) GetPath() string {
@@ -2750,7 +2854,7 @@ type LockHoldsReply struct {
 
 func (x *LockHoldsReply) Reset() {
 	*x = LockHoldsReply{}
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2866,7 @@ func (x *LockHoldsReply) String() string {
 func (*LockHoldsReply) ProtoMessage() {}
 
 func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2879,7 @@ func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsReply.ProtoReflect.Descriptor instead.
 func (*LockHoldsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{35}
+	return file_lock_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LockHoldsReply) GetHolds() []*LockHoldInfo {
@@ -2802,7 +2906,7 @@ type LockSessionsRequest struct {
 
 func (x *LockSessionsRequest) Reset() {
 	*x = LockSessionsRequest{}
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +2918,7 @@ func (x *LockSessionsRequest) String() string {
 func (*LockSessionsRequest) ProtoMessage() {}
 
 func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +2931,7 @@ func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsRequest.ProtoReflect.Descriptor instead.
 func (*LockSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{36}
+	return file_lock_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LockSessionsRequest) GetHeader() *Header {
@@ -2859,7 +2963,7 @@ type LockSessionInfo struct {
 
 func (x *LockSessionInfo) Reset() {
 	*x = LockSessionInfo{}
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +2975,7 @@ func (x *LockSessionInfo) String() string {
 func (*LockSessionInfo) ProtoMessage() {}
 
 func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +2988,7 @@ func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionInfo.ProtoReflect.Descriptor instead.
 func (*LockSessionInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37}
+	return file_lock_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LockSessionInfo) GetSession() uint64 {
@@ -2945,7 +3049,7 @@ type LockSessionsReply struct {
 
 func (x *LockSessionsReply) Reset() {
 	*x = LockSessionsReply{}
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3061,7 @@ func (x *LockSessionsReply) String() string {
 func (*LockSessionsReply) ProtoMessage() {}
 
 func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3074,7 @@ func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsReply.ProtoReflect.Descriptor instead.
 func (*LockSessionsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{38}
+	return file_lock_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LockSessionsReply) GetSessions() []*LockSessionInfo {
@@ -2989,7 +3093,7 @@ type LockTotalsRequest struct {
 
 func (x *LockTotalsRequest) Reset() {
 	*x = LockTotalsRequest{}
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3001,7 +3105,7 @@ func (x *LockTotalsRequest) String() string {
 func (*LockTotalsRequest) ProtoMessage() {}
 
 func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3014,7 +3118,7 @@ func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsRequest.ProtoReflect.Descriptor instead.
 func (*LockTotalsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39}
+	return file_lock_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LockTotalsRequest) GetHeader() *Header {
@@ -3042,7 +3146,7 @@ type LockTotalsReply struct {
 
 func (x *LockTotalsReply) Reset() {
 	*x = LockTotalsReply{}
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3158,7 @@ func (x *LockTotalsReply) String() string {
 func (*LockTotalsReply) ProtoMessage() {}
 
 func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3171,7 @@ func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsReply.ProtoReflect.Descriptor instead.
 func (*LockTotalsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{40}
+	return file_lock_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LockTotalsReply) GetRevision() uint64 {
@@ -3153,7 +3257,7 @@ type LockWatchRequest struct {
 
 func (x *LockWatchRequest) Reset() {
 	*x = LockWatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3165,7 +3269,7 @@ func (x *LockWatchRequest) String() string {
 func (*LockWatchRequest) ProtoMessage() {}
 
 func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3178,7 +3282,7 @@ func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchRequest.ProtoReflect.Descriptor instead.
 func (*LockWatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{41}
+	return file_lock_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LockWatchRequest) GetHeader() *Header {
@@ -3229,7 +3333,7 @@ type LockWatchReply struct {
 
 func (x *LockWatchReply) Reset() {
 	*x = LockWatchReply{}
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3241,7 +3345,7 @@ func (x *LockWatchReply) String() string {
 func (*LockWatchReply) ProtoMessage() {}
 
 func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3254,7 +3358,7 @@ func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchReply.ProtoReflect.Descriptor instead.
 func (*LockWatchReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{42}
+	return file_lock_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LockWatchReply) GetRevision() uint64 {
@@ -3299,7 +3403,7 @@ type LockWatchEvent struct {
 
 func (x *LockWatchEvent) Reset() {
 	*x = LockWatchEvent{}
-	mi := &file_lock_service_proto_msgTypes[43]
+	mi := &file_lock_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3415,7 @@ func (x *LockWatchEvent) String() string {
 func (*LockWatchEvent) ProtoMessage() {}
 
 func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[43]
+	mi := &file_lock_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3428,7 @@ func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchEvent.ProtoReflect.Descriptor instead.
 func (*LockWatchEvent) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{43}
+	return file_lock_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LockWatchEvent) GetKind() LockWatchEvent_Kind {
@@ -3379,7 +3483,7 @@ type LockCompactRequest struct {
 
 func (x *LockCompactRequest) Reset() {
 	*x = LockCompactRequest{}
-	mi := &file_lock_service_proto_msgTypes[44]
+	mi := &file_lock_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3495,7 @@ func (x *LockCompactRequest) String() string {
 func (*LockCompactRequest) ProtoMessage() {}
 
 func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[44]
+	mi := &file_lock_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3508,7 @@ func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompactRequest.ProtoReflect.Descriptor instead.
 func (*LockCompactRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{44}
+	return file_lock_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LockCompactRequest) GetHeader() *Header {
@@ -3434,7 +3538,7 @@ type LockSettingsRequest struct {
 
 func (x *LockSettingsRequest) Reset() {
 	*x = LockSettingsRequest{}
-	mi := &file_lock_service_proto_msgTypes[45]
+	mi := &file_lock_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3550,7 @@ func (x *LockSettingsRequest) String() string {
 func (*LockSettingsRequest) ProtoMessage() {}
 
 func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[45]
+	mi := &file_lock_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3563,7 @@ func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettingsRequest.ProtoReflect.Descriptor instead.
 func (*LockSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{45}
+	return file_lock_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LockSettingsRequest) GetHeader() *Header {
@@ -3501,7 +3605,7 @@ var File_lock_service_proto protoreflect.FileDescriptor
 
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\n" +
+	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\x0ekeyspace.proto\x1a\n" +
 	"lock.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
 	"\x12LockReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
@@ -3643,7 +3747,13 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x04txns\x18\x02 \x03(\v2\x15.dc.v1.LockTxnRequestR\x04txns\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"8\n" +
 	"\rLockTxnsReply\x12'\n" +
-	"\x04txns\x18\x01 \x03(\v2\x13.dc.v1.LockTxnReplyR\x04txns\"\xf8\x01\n" +
+	"\x04txns\x18\x01 \x03(\v2\x13.dc.v1.LockTxnReplyR\x04txns\"x\n" +
+	"\x0fLockKeysRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\tR\x03dir\x12,\n" +
+	"\x05calls\x18\x03 \x03(\v2\x16.dc.command.v1.KeyCallR\x05calls\"F\n" +
+	"\rLockKeysReply\x125\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x19.dc.command.v1.KeyOutcomeR\boutcomes\"\xf8\x01\n" +
 	"\x10LockTxnCondition\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -3820,7 +3930,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\xfb\v\n" +
+	"\x12_history_revisions2\xb1\f\n" +
 	"\x04Lock\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
 	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
@@ -3831,7 +3941,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06Rename\x12\x18.dc.v1.LockRenameRequest\x1a\x16.dc.v1.LockChangeReply\x12<\n" +
 	"\aSetAttr\x12\x19.dc.v1.LockSetAttrRequest\x1a\x16.dc.v1.LockChangeReply\x121\n" +
 	"\x03Txn\x12\x15.dc.v1.LockTxnRequest\x1a\x13.dc.v1.LockTxnReply\x124\n" +
-	"\x04Txns\x12\x16.dc.v1.LockTxnsRequest\x1a\x14.dc.v1.LockTxnsReply\x12=\n" +
+	"\x04Txns\x12\x16.dc.v1.LockTxnsRequest\x1a\x14.dc.v1.LockTxnsReply\x124\n" +
+	"\x04Keys\x12\x16.dc.v1.LockKeysRequest\x1a\x14.dc.v1.LockKeysReply\x12=\n" +
 	"\aAcquire\x12\x19.dc.v1.LockAcquireRequest\x1a\x17.dc.v1.LockAcquireReply\x129\n" +
 	"\x05Await\x12\x17.dc.v1.LockAwaitRequest\x1a\x17.dc.v1.LockAcquireReply\x12<\n" +
 	"\aRelease\x12\x19.dc.v1.LockReleaseRequest\x1a\x16.dc.v1.LockChangeReply\x12;\n" +
@@ -3863,7 +3974,7 @@ func file_lock_service_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_lock_service_proto_goTypes = []any{
 	(LockTxnOperation_Kind)(0),     // 0: dc.v1.LockTxnOperation.Kind
 	(LockWatchEvent_Kind)(0),       // 1: dc.v1.LockWatchEvent.Kind
@@ -3886,149 +3997,158 @@ var file_lock_service_proto_goTypes = []any{
 	(*LockTxnRequest)(nil),         // 18: dc.v1.LockTxnRequest
 	(*LockTxnsRequest)(nil),        // 19: dc.v1.LockTxnsRequest
 	(*LockTxnsReply)(nil),          // 20: dc.v1.LockTxnsReply
-	(*LockTxnCondition)(nil),       // 21: dc.v1.LockTxnCondition
-	(*LockTxnOperation)(nil),       // 22: dc.v1.LockTxnOperation
-	(*LockTxnReply)(nil),           // 23: dc.v1.LockTxnReply
-	(*LockAcquireRequest)(nil),     // 24: dc.v1.LockAcquireRequest
-	(*LockAcquireReply)(nil),       // 25: dc.v1.LockAcquireReply
-	(*LockAwaitRequest)(nil),       // 26: dc.v1.LockAwaitRequest
-	(*LockReleaseRequest)(nil),     // 27: dc.v1.LockReleaseRequest
-	(*LockGenerationRequest)(nil),  // 28: dc.v1.LockGenerationRequest
-	(*LockGenerationReply)(nil),    // 29: dc.v1.LockGenerationReply
-	(*LockOpenSessionRequest)(nil), // 30: dc.v1.LockOpenSessionRequest
-	(*LockOpenSessionReply)(nil),   // 31: dc.v1.LockOpenSessionReply
-	(*LockKeepAliveRequest)(nil),   // 32: dc.v1.LockKeepAliveRequest
-	(*LockKeepAliveReply)(nil),     // 33: dc.v1.LockKeepAliveReply
-	(*LockEndSessionRequest)(nil),  // 34: dc.v1.LockEndSessionRequest
-	(*LockHoldsRequest)(nil),       // 35: dc.v1.LockHoldsRequest
-	(*LockHoldInfo)(nil),           // 36: dc.v1.LockHoldInfo
-	(*LockHoldsReply)(nil),         // 37: dc.v1.LockHoldsReply
-	(*LockSessionsRequest)(nil),    // 38: dc.v1.LockSessionsRequest
-	(*LockSessionInfo)(nil),        // 39: dc.v1.LockSessionInfo
-	(*LockSessionsReply)(nil),      // 40: dc.v1.LockSessionsReply
-	(*LockTotalsRequest)(nil),      // 41: dc.v1.LockTotalsRequest
-	(*LockTotalsReply)(nil),        // 42: dc.v1.LockTotalsReply
-	(*LockWatchRequest)(nil),       // 43: dc.v1.LockWatchRequest
-	(*LockWatchReply)(nil),         // 44: dc.v1.LockWatchReply
-	(*LockWatchEvent)(nil),         // 45: dc.v1.LockWatchEvent
-	(*LockCompactRequest)(nil),     // 46: dc.v1.LockCompactRequest
-	(*LockSettingsRequest)(nil),    // 47: dc.v1.LockSettingsRequest
-	(*Header)(nil),                 // 48: dc.v1.Header
-	(*ReplacementEnd)(nil),         // 49: dc.v1.ReplacementEnd
-	(*ShortLeaseRequest)(nil),      // 50: dc.v1.ShortLeaseRequest
-	(*command.LockBatch)(nil),      // 51: dc.command.v1.LockBatch
-	(*command.Refusal)(nil),        // 52: dc.command.v1.Refusal
-	(*command.LockResult)(nil),     // 53: dc.command.v1.LockResult
+	(*LockKeysRequest)(nil),        // 21: dc.v1.LockKeysRequest
+	(*LockKeysReply)(nil),          // 22: dc.v1.LockKeysReply
+	(*LockTxnCondition)(nil),       // 23: dc.v1.LockTxnCondition
+	(*LockTxnOperation)(nil),       // 24: dc.v1.LockTxnOperation
+	(*LockTxnReply)(nil),           // 25: dc.v1.LockTxnReply
+	(*LockAcquireRequest)(nil),     // 26: dc.v1.LockAcquireRequest
+	(*LockAcquireReply)(nil),       // 27: dc.v1.LockAcquireReply
+	(*LockAwaitRequest)(nil),       // 28: dc.v1.LockAwaitRequest
+	(*LockReleaseRequest)(nil),     // 29: dc.v1.LockReleaseRequest
+	(*LockGenerationRequest)(nil),  // 30: dc.v1.LockGenerationRequest
+	(*LockGenerationReply)(nil),    // 31: dc.v1.LockGenerationReply
+	(*LockOpenSessionRequest)(nil), // 32: dc.v1.LockOpenSessionRequest
+	(*LockOpenSessionReply)(nil),   // 33: dc.v1.LockOpenSessionReply
+	(*LockKeepAliveRequest)(nil),   // 34: dc.v1.LockKeepAliveRequest
+	(*LockKeepAliveReply)(nil),     // 35: dc.v1.LockKeepAliveReply
+	(*LockEndSessionRequest)(nil),  // 36: dc.v1.LockEndSessionRequest
+	(*LockHoldsRequest)(nil),       // 37: dc.v1.LockHoldsRequest
+	(*LockHoldInfo)(nil),           // 38: dc.v1.LockHoldInfo
+	(*LockHoldsReply)(nil),         // 39: dc.v1.LockHoldsReply
+	(*LockSessionsRequest)(nil),    // 40: dc.v1.LockSessionsRequest
+	(*LockSessionInfo)(nil),        // 41: dc.v1.LockSessionInfo
+	(*LockSessionsReply)(nil),      // 42: dc.v1.LockSessionsReply
+	(*LockTotalsRequest)(nil),      // 43: dc.v1.LockTotalsRequest
+	(*LockTotalsReply)(nil),        // 44: dc.v1.LockTotalsReply
+	(*LockWatchRequest)(nil),       // 45: dc.v1.LockWatchRequest
+	(*LockWatchReply)(nil),         // 46: dc.v1.LockWatchReply
+	(*LockWatchEvent)(nil),         // 47: dc.v1.LockWatchEvent
+	(*LockCompactRequest)(nil),     // 48: dc.v1.LockCompactRequest
+	(*LockSettingsRequest)(nil),    // 49: dc.v1.LockSettingsRequest
+	(*Header)(nil),                 // 50: dc.v1.Header
+	(*ReplacementEnd)(nil),         // 51: dc.v1.ReplacementEnd
+	(*ShortLeaseRequest)(nil),      // 52: dc.v1.ShortLeaseRequest
+	(*command.LockBatch)(nil),      // 53: dc.command.v1.LockBatch
+	(*command.Refusal)(nil),        // 54: dc.command.v1.Refusal
+	(*command.KeyCall)(nil),        // 55: dc.command.v1.KeyCall
+	(*command.KeyOutcome)(nil),     // 56: dc.command.v1.KeyOutcome
+	(*command.LockResult)(nil),     // 57: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
-	48, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
-	49, // 1: dc.v1.LockReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
-	48, // 2: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
-	50, // 3: dc.v1.LockStatRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	49, // 4: dc.v1.LockStatRequest.ends:type_name -> dc.v1.ReplacementEnd
+	50, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
+	51, // 1: dc.v1.LockReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	50, // 2: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	52, // 3: dc.v1.LockStatRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	51, // 4: dc.v1.LockStatRequest.ends:type_name -> dc.v1.ReplacementEnd
 	3,  // 5: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	48, // 6: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
-	50, // 7: dc.v1.LockStatsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
-	49, // 8: dc.v1.LockStatsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	50, // 6: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	52, // 7: dc.v1.LockStatsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	51, // 8: dc.v1.LockStatsRequest.ends:type_name -> dc.v1.ReplacementEnd
 	5,  // 9: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
-	48, // 10: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	50, // 10: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
 	3,  // 11: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	48, // 12: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	48, // 13: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	50, // 12: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	50, // 13: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
 	11, // 14: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	48, // 15: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
-	51, // 16: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
-	48, // 17: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	50, // 15: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
+	53, // 16: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
+	50, // 17: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
 	11, // 18: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	48, // 19: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	48, // 20: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	50, // 19: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	50, // 20: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
 	3,  // 21: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	48, // 22: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	21, // 23: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	22, // 24: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	22, // 25: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	52, // 26: dc.v1.LockTxnRequest.refusal:type_name -> dc.command.v1.Refusal
-	48, // 27: dc.v1.LockTxnsRequest.header:type_name -> dc.v1.Header
+	50, // 22: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	23, // 23: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	24, // 24: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	24, // 25: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	54, // 26: dc.v1.LockTxnRequest.refusal:type_name -> dc.command.v1.Refusal
+	50, // 27: dc.v1.LockTxnsRequest.header:type_name -> dc.v1.Header
 	18, // 28: dc.v1.LockTxnsRequest.txns:type_name -> dc.v1.LockTxnRequest
-	23, // 29: dc.v1.LockTxnsReply.txns:type_name -> dc.v1.LockTxnReply
-	0,  // 30: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	3,  // 31: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	52, // 32: dc.v1.LockTxnReply.refusal:type_name -> dc.command.v1.Refusal
-	48, // 33: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	48, // 34: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	48, // 35: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	48, // 36: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	48, // 37: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	48, // 38: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	48, // 39: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	48, // 40: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	36, // 41: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	48, // 42: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	39, // 43: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	48, // 44: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	48, // 45: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	45, // 46: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 47: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	3,  // 48: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	36, // 49: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	3,  // 50: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	48, // 51: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	48, // 52: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	4,  // 53: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	6,  // 54: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
-	8,  // 55: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	10, // 56: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	12, // 57: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	14, // 58: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	15, // 59: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	16, // 60: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	18, // 61: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	19, // 62: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
-	24, // 63: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	26, // 64: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	27, // 65: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	13, // 66: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
-	28, // 67: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	30, // 68: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	32, // 69: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	34, // 70: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	35, // 71: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	38, // 72: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	41, // 73: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	43, // 74: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	46, // 75: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	47, // 76: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	2,  // 77: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
-	5,  // 78: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	7,  // 79: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	9,  // 80: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	17, // 81: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	17, // 82: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	17, // 83: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	17, // 84: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	17, // 85: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	23, // 86: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	20, // 87: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
-	25, // 88: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	25, // 89: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	17, // 90: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	53, // 91: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
-	29, // 92: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	31, // 93: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	33, // 94: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	17, // 95: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	37, // 96: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	40, // 97: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	42, // 98: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	44, // 99: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	17, // 100: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	17, // 101: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	17, // 102: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
-	78, // [78:103] is the sub-list for method output_type
-	53, // [53:78] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	25, // 29: dc.v1.LockTxnsReply.txns:type_name -> dc.v1.LockTxnReply
+	50, // 30: dc.v1.LockKeysRequest.header:type_name -> dc.v1.Header
+	55, // 31: dc.v1.LockKeysRequest.calls:type_name -> dc.command.v1.KeyCall
+	56, // 32: dc.v1.LockKeysReply.outcomes:type_name -> dc.command.v1.KeyOutcome
+	0,  // 33: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	3,  // 34: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	54, // 35: dc.v1.LockTxnReply.refusal:type_name -> dc.command.v1.Refusal
+	50, // 36: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	50, // 37: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	50, // 38: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	50, // 39: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	50, // 40: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	50, // 41: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	50, // 42: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	50, // 43: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	38, // 44: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	50, // 45: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	41, // 46: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	50, // 47: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	50, // 48: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	47, // 49: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 50: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	3,  // 51: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	38, // 52: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	3,  // 53: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	50, // 54: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	50, // 55: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	4,  // 56: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	6,  // 57: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	8,  // 58: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	10, // 59: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	12, // 60: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	14, // 61: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	15, // 62: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	16, // 63: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	18, // 64: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	19, // 65: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
+	21, // 66: dc.v1.Lock.Keys:input_type -> dc.v1.LockKeysRequest
+	26, // 67: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	28, // 68: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	29, // 69: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	13, // 70: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	30, // 71: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	32, // 72: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	34, // 73: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	36, // 74: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	37, // 75: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	40, // 76: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	43, // 77: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	45, // 78: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	48, // 79: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	49, // 80: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	2,  // 81: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
+	5,  // 82: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	7,  // 83: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	9,  // 84: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	17, // 85: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	17, // 86: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	17, // 87: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	17, // 88: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	17, // 89: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	25, // 90: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	20, // 91: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
+	22, // 92: dc.v1.Lock.Keys:output_type -> dc.v1.LockKeysReply
+	27, // 93: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	27, // 94: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	17, // 95: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	57, // 96: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	31, // 97: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	33, // 98: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	35, // 99: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	17, // 100: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	39, // 101: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	42, // 102: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	44, // 103: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	46, // 104: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	17, // 105: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	17, // 106: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	17, // 107: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
+	82, // [82:108] is the sub-list for method output_type
+	56, // [56:82] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -4039,15 +4159,15 @@ func file_lock_service_proto_init() {
 	file_rpc_proto_init()
 	file_value_proto_init()
 	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[19].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[45].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[21].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_service_proto_rawDesc), len(file_lock_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   46,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,6 +32,7 @@ const (
 	Lock_SetAttr_FullMethodName     = "/dc.v1.Lock/SetAttr"
 	Lock_Txn_FullMethodName         = "/dc.v1.Lock/Txn"
 	Lock_Txns_FullMethodName        = "/dc.v1.Lock/Txns"
+	Lock_Keys_FullMethodName        = "/dc.v1.Lock/Keys"
 	Lock_Acquire_FullMethodName     = "/dc.v1.Lock/Acquire"
 	Lock_Await_FullMethodName       = "/dc.v1.Lock/Await"
 	Lock_Release_FullMethodName     = "/dc.v1.Lock/Release"
@@ -66,6 +67,8 @@ type LockClient interface {
 	Txn(ctx context.Context, in *LockTxnRequest, opts ...grpc.CallOption) (*LockTxnReply, error)
 	// Txns runs transactions in order. Format 0.12.
 	Txns(ctx context.Context, in *LockTxnsRequest, opts ...grpc.CallOption) (*LockTxnsReply, error)
+	// Keys runs calls to a key space in order. Format 0.13.
+	Keys(ctx context.Context, in *LockKeysRequest, opts ...grpc.CallOption) (*LockKeysReply, error)
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(ctx context.Context, in *LockAcquireRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
 	Await(ctx context.Context, in *LockAwaitRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
@@ -190,6 +193,16 @@ func (c *lockClient) Txns(ctx context.Context, in *LockTxnsRequest, opts ...grpc
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LockTxnsReply)
 	err := c.cc.Invoke(ctx, Lock_Txns_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) Keys(ctx context.Context, in *LockKeysRequest, opts ...grpc.CallOption) (*LockKeysReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockKeysReply)
+	err := c.cc.Invoke(ctx, Lock_Keys_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -372,6 +385,8 @@ type LockServer interface {
 	Txn(context.Context, *LockTxnRequest) (*LockTxnReply, error)
 	// Txns runs transactions in order. Format 0.12.
 	Txns(context.Context, *LockTxnsRequest) (*LockTxnsReply, error)
+	// Keys runs calls to a key space in order. Format 0.13.
+	Keys(context.Context, *LockKeysRequest) (*LockKeysReply, error)
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error)
 	Await(context.Context, *LockAwaitRequest) (*LockAcquireReply, error)
@@ -431,6 +446,9 @@ func (UnimplementedLockServer) Txn(context.Context, *LockTxnRequest) (*LockTxnRe
 }
 func (UnimplementedLockServer) Txns(context.Context, *LockTxnsRequest) (*LockTxnsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Txns not implemented")
+}
+func (UnimplementedLockServer) Keys(context.Context, *LockKeysRequest) (*LockKeysReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Keys not implemented")
 }
 func (UnimplementedLockServer) Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
@@ -674,6 +692,24 @@ func _Lock_Txns_Handler(srv interface{}, ctx context.Context, dec func(interface
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LockServer).Txns(ctx, req.(*LockTxnsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_Keys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).Keys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_Keys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).Keys(ctx, req.(*LockKeysRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -987,6 +1023,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Txns",
 			Handler:    _Lock_Txns_Handler,
+		},
+		{
+			MethodName: "Keys",
+			Handler:    _Lock_Keys_Handler,
 		},
 		{
 			MethodName: "Acquire",

@@ -171,6 +171,7 @@ type LockCommand struct {
 	//	*LockCommand_Settings
 	//	*LockCommand_Batch
 	//	*LockCommand_Txns
+	//	*LockCommand_Keys
 	//	*LockCommand_RestartSession
 	Op            isLockCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
@@ -374,6 +375,15 @@ func (x *LockCommand) GetTxns() *LockTxns {
 	return nil
 }
 
+func (x *LockCommand) GetKeys() *KeyCalls {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_Keys); ok {
+			return x.Keys
+		}
+	}
+	return nil
+}
+
 func (x *LockCommand) GetRestartSession() *LockRestartSession {
 	if x != nil {
 		if x, ok := x.Op.(*LockCommand_RestartSession); ok {
@@ -455,6 +465,10 @@ type LockCommand_Txns struct {
 	Txns *LockTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
 
+type LockCommand_Keys struct {
+	Keys *KeyCalls `protobuf:"bytes,41,opt,name=keys,proto3,oneof"` // format 0.13
+}
+
 type LockCommand_RestartSession struct {
 	RestartSession *LockRestartSession `protobuf:"bytes,130,opt,name=restart_session,json=restartSession,proto3,oneof"` // format 0.13
 }
@@ -492,6 +506,8 @@ func (*LockCommand_Settings) isLockCommand_Op() {}
 func (*LockCommand_Batch) isLockCommand_Op() {}
 
 func (*LockCommand_Txns) isLockCommand_Op() {}
+
+func (*LockCommand_Keys) isLockCommand_Op() {}
 
 func (*LockCommand_RestartSession) isLockCommand_Op() {}
 
@@ -2247,6 +2263,7 @@ type LockResult struct {
 	Outcomes      []*LockOutcome         `protobuf:"bytes,11,rep,name=outcomes,proto3" json:"outcomes,omitempty"` // of a batch, in order
 	Txns          []*LockResult          `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`         // of LockTxns: the results of the first transactions; the others have not run
 	Refusal       *Refusal               `protobuf:"bytes,41,opt,name=refusal,proto3" json:"refusal,omitempty"`   // of one of those
+	Keys          []*KeyOutcome          `protobuf:"bytes,42,rep,name=keys,proto3" json:"keys,omitempty"`         // of KeyCalls: the outcomes of the first calls; the others have not run
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2372,25 +2389,37 @@ func (x *LockResult) GetRefusal() *Refusal {
 	return nil
 }
 
+func (x *LockResult) GetKeys() []*KeyOutcome {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 // LockFile is a file or directory. As a stored record path and value are empty: the key and a row of its own have them.
 type LockFile struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	Dir           bool                   `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
-	Created       uint64                 `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"` // revision at which this file was made: tells it from another of the same name
-	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // revision of the last change
-	Value         []byte                 `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
-	Mode          uint32                 `protobuf:"varint,6,opt,name=mode,proto3" json:"mode,omitempty"`
-	Uid           uint32                 `protobuf:"varint,7,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,8,opt,name=gid,proto3" json:"gid,omitempty"`
-	MtimeMs       int64                  `protobuf:"varint,9,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
-	Ephemeral     bool                   `protobuf:"varint,10,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"` // a directory: new files in it are ephemeral; a file: it lives while held open
-	Holds         uint32                 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`         // an ephemeral file: descriptors that hold it
-	Absent        bool                   `protobuf:"varint,12,opt,name=absent,proto3" json:"absent,omitempty"`       // in answers of a txn: there is no such file
-	Size          uint64                 `protobuf:"varint,13,opt,name=size,proto3" json:"size,omitempty"`           // bytes of value, which has a row of its own
-	Entries       uint32                 `protobuf:"varint,14,opt,name=entries,proto3" json:"entries,omitempty"`     // in answers of a txn: a directory that was listed; so many of its files follow
-	Chain         uint32                 `protobuf:"varint,15,opt,name=chain,proto3" json:"chain,omitempty"`         // how many of its latest puts are chained (commands of version 3 on)
-	Denied        bool                   `protobuf:"varint,16,opt,name=denied,proto3" json:"denied,omitempty"`       // in a list of a txn: the caller may not read the file, and its value is left out
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Path      string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Dir       bool                   `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Created   uint64                 `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"` // revision at which this file was made: tells it from another of the same name
+	Version   uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // revision of the last change
+	Value     []byte                 `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
+	Mode      uint32                 `protobuf:"varint,6,opt,name=mode,proto3" json:"mode,omitempty"`
+	Uid       uint32                 `protobuf:"varint,7,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid       uint32                 `protobuf:"varint,8,opt,name=gid,proto3" json:"gid,omitempty"`
+	MtimeMs   int64                  `protobuf:"varint,9,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
+	Ephemeral bool                   `protobuf:"varint,10,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"` // a directory: new files in it are ephemeral; a file: it lives while held open
+	Holds     uint32                 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`         // an ephemeral file: descriptors that hold it
+	Absent    bool                   `protobuf:"varint,12,opt,name=absent,proto3" json:"absent,omitempty"`       // in answers of a txn: there is no such file
+	Size      uint64                 `protobuf:"varint,13,opt,name=size,proto3" json:"size,omitempty"`           // bytes of value, which has a row of its own
+	Entries   uint32                 `protobuf:"varint,14,opt,name=entries,proto3" json:"entries,omitempty"`     // in answers of a txn: a directory that was listed; so many of its files follow
+	Chain     uint32                 `protobuf:"varint,15,opt,name=chain,proto3" json:"chain,omitempty"`         // how many of its latest puts are chained (commands of version 3 on)
+	Denied    bool                   `protobuf:"varint,16,opt,name=denied,proto3" json:"denied,omitempty"`       // in a list of a txn: the caller may not read the file, and its value is left out
+	// Format 0.13.
+	KeySpace      bool   `protobuf:"varint,40,opt,name=key_space,json=keySpace,proto3" json:"key_space,omitempty"` // a directory whose files are keys
+	KeyFloor      uint64 `protobuf:"varint,41,opt,name=key_floor,json=keyFloor,proto3" json:"key_floor,omitempty"` // of such a directory: the revision of its last compaction
+	Writes        uint64 `protobuf:"varint,42,opt,name=writes,proto3" json:"writes,omitempty"`                     // of a key, since it was created; 0: the file is not a key
+	Lease         int64  `protobuf:"varint,43,opt,name=lease,proto3" json:"lease,omitempty"`                       // of a key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2537,6 +2566,34 @@ func (x *LockFile) GetDenied() bool {
 	return false
 }
 
+func (x *LockFile) GetKeySpace() bool {
+	if x != nil {
+		return x.KeySpace
+	}
+	return false
+}
+
+func (x *LockFile) GetKeyFloor() uint64 {
+	if x != nil {
+		return x.KeyFloor
+	}
+	return 0
+}
+
+func (x *LockFile) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *LockFile) GetLease() int64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
 // LockState is the group's one record of totals.
 type LockState struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
@@ -2556,8 +2613,12 @@ type LockState struct {
 	MaxHistoryRevisions uint64                 `protobuf:"varint,14,opt,name=max_history_revisions,json=maxHistoryRevisions,proto3" json:"max_history_revisions,omitempty"`
 	Segment             uint64                 `protobuf:"varint,15,opt,name=segment,proto3" json:"segment,omitempty"`                            // that takes the next pack of history; 0: a new one
 	SegmentLast         uint64                 `protobuf:"varint,16,opt,name=segment_last,json=segmentLast,proto3" json:"segment_last,omitempty"` // the last revision in it
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Of all key spaces; format 0.13.
+	Keys          uint64 `protobuf:"varint,40,opt,name=keys,proto3" json:"keys,omitempty"`
+	KeyBytes      uint64 `protobuf:"varint,41,opt,name=key_bytes,json=keyBytes,proto3" json:"key_bytes,omitempty"`    // of their names and values
+	KeySpaces     bool   `protobuf:"varint,42,opt,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"` // there has been one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockState) Reset() {
@@ -2700,6 +2761,27 @@ func (x *LockState) GetSegmentLast() uint64 {
 		return x.SegmentLast
 	}
 	return 0
+}
+
+func (x *LockState) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *LockState) GetKeyBytes() uint64 {
+	if x != nil {
+		return x.KeyBytes
+	}
+	return 0
+}
+
+func (x *LockState) GetKeySpaces() bool {
+	if x != nil {
+		return x.KeySpaces
+	}
+	return false
 }
 
 // LockFiled says where a pack of history lies (commands of version 3 on).
@@ -3310,7 +3392,7 @@ var File_lock_proto protoreflect.FileDescriptor
 const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x9a\b\n" +
+	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekeyspace.proto\"\xc9\b\n" +
 	"\vLockCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x123\n" +
 	"\x06create\x18\x02 \x01(\v2\x19.dc.command.v1.LockCreateH\x00R\x06create\x12*\n" +
@@ -3331,7 +3413,8 @@ const file_lock_proto_rawDesc = "" +
 	"\acompact\x18\x0f \x01(\v2\x1a.dc.command.v1.LockCompactH\x00R\acompact\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettings\x120\n" +
 	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batch\x12-\n" +
-	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txns\x12M\n" +
+	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txns\x12-\n" +
+	"\x04keys\x18) \x01(\v2\x17.dc.command.v1.KeyCallsH\x00R\x04keys\x12M\n" +
 	"\x0frestart_session\x18\x82\x01 \x01(\v2!.dc.command.v1.LockRestartSessionH\x00R\x0erestartSessionB\x04\n" +
 	"\x02op\"6\n" +
 	"\bLockTxns\x12*\n" +
@@ -3511,7 +3594,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions\"\xbd\x03\n" +
+	"\x12_history_revisions\"\xec\x03\n" +
 	"\n" +
 	"LockResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
@@ -3527,7 +3610,8 @@ const file_lock_proto_rawDesc = "" +
 	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x126\n" +
 	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\x12-\n" +
 	"\x04txns\x18( \x03(\v2\x19.dc.command.v1.LockResultR\x04txns\x120\n" +
-	"\arefusal\x18) \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf5\x02\n" +
+	"\arefusal\x18) \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12-\n" +
+	"\x04keys\x18* \x03(\v2\x19.dc.command.v1.KeyOutcomeR\x04keys\"\xdd\x03\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3545,7 +3629,11 @@ const file_lock_proto_rawDesc = "" +
 	"\x04size\x18\r \x01(\x04R\x04size\x12\x18\n" +
 	"\aentries\x18\x0e \x01(\rR\aentries\x12\x14\n" +
 	"\x05chain\x18\x0f \x01(\rR\x05chain\x12\x16\n" +
-	"\x06denied\x18\x10 \x01(\bR\x06denied\"\x81\x04\n" +
+	"\x06denied\x18\x10 \x01(\bR\x06denied\x12\x1b\n" +
+	"\tkey_space\x18( \x01(\bR\bkeySpace\x12\x1b\n" +
+	"\tkey_floor\x18) \x01(\x04R\bkeyFloor\x12\x16\n" +
+	"\x06writes\x18* \x01(\x04R\x06writes\x12\x14\n" +
+	"\x05lease\x18+ \x01(\x03R\x05lease\"\xd1\x04\n" +
 	"\tLockState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x02 \x01(\x04R\tcompacted\x12\x14\n" +
@@ -3563,7 +3651,11 @@ const file_lock_proto_rawDesc = "" +
 	"\x11max_history_bytes\x18\r \x01(\x04R\x0fmaxHistoryBytes\x122\n" +
 	"\x15max_history_revisions\x18\x0e \x01(\x04R\x13maxHistoryRevisions\x12\x18\n" +
 	"\asegment\x18\x0f \x01(\x04R\asegment\x12!\n" +
-	"\fsegment_last\x18\x10 \x01(\x04R\vsegmentLast\"\x9a\x01\n" +
+	"\fsegment_last\x18\x10 \x01(\x04R\vsegmentLast\x12\x12\n" +
+	"\x04keys\x18( \x01(\x04R\x04keys\x12\x1b\n" +
+	"\tkey_bytes\x18) \x01(\x04R\bkeyBytes\x12\x1d\n" +
+	"\n" +
+	"key_spaces\x18* \x01(\bR\tkeySpaces\"\x9a\x01\n" +
 	"\tLockFiled\x12\x18\n" +
 	"\asegment\x18\x01 \x01(\x04R\asegment\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x14\n" +
@@ -3685,7 +3777,9 @@ var file_lock_proto_goTypes = []any{
 	(*LockNode)(nil),           // 34: dc.command.v1.LockNode
 	(*LockHistory)(nil),        // 35: dc.command.v1.LockHistory
 	(*LockEvent)(nil),          // 36: dc.command.v1.LockEvent
-	(*Refusal)(nil),            // 37: dc.command.v1.Refusal
+	(*KeyCalls)(nil),           // 37: dc.command.v1.KeyCalls
+	(*Refusal)(nil),            // 38: dc.command.v1.Refusal
+	(*KeyOutcome)(nil),         // 39: dc.command.v1.KeyOutcome
 }
 var file_lock_proto_depIdxs = []int32{
 	7,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
@@ -3705,43 +3799,45 @@ var file_lock_proto_depIdxs = []int32{
 	26, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
 	4,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
 	3,  // 16: dc.command.v1.LockCommand.txns:type_name -> dc.command.v1.LockTxns
-	22, // 17: dc.command.v1.LockCommand.restart_session:type_name -> dc.command.v1.LockRestartSession
-	14, // 18: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
-	5,  // 19: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
-	13, // 20: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
-	9,  // 21: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	17, // 22: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	18, // 23: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
-	13, // 24: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 25: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	13, // 26: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 27: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	13, // 28: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 29: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 30: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
-	13, // 31: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
-	15, // 32: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	16, // 33: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	16, // 34: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	13, // 35: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
-	37, // 36: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
-	0,  // 37: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	13, // 38: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
-	28, // 39: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	28, // 40: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	6,  // 41: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	27, // 42: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
-	37, // 43: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
-	36, // 44: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 45: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	28, // 46: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	32, // 47: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	28, // 48: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	37, // 17: dc.command.v1.LockCommand.keys:type_name -> dc.command.v1.KeyCalls
+	22, // 18: dc.command.v1.LockCommand.restart_session:type_name -> dc.command.v1.LockRestartSession
+	14, // 19: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
+	5,  // 20: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
+	13, // 21: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
+	9,  // 22: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	17, // 23: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 24: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	13, // 25: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 26: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	13, // 27: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 28: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 29: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 30: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 31: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	13, // 32: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
+	15, // 33: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	16, // 34: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	16, // 35: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	13, // 36: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	38, // 37: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
+	0,  // 38: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	13, // 39: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
+	28, // 40: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	28, // 41: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	6,  // 42: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	27, // 43: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
+	38, // 44: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
+	39, // 45: dc.command.v1.LockResult.keys:type_name -> dc.command.v1.KeyOutcome
+	36, // 46: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 47: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	28, // 48: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	32, // 49: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	28, // 50: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -3750,6 +3846,7 @@ func file_lock_proto_init() {
 		return
 	}
 	file_common_proto_init()
+	file_keyspace_proto_init()
 	file_lock_proto_msgTypes[0].OneofWrappers = []any{
 		(*LockCommand_Create)(nil),
 		(*LockCommand_Put)(nil),
@@ -3768,6 +3865,7 @@ func file_lock_proto_init() {
 		(*LockCommand_Settings)(nil),
 		(*LockCommand_Batch)(nil),
 		(*LockCommand_Txns)(nil),
+		(*LockCommand_Keys)(nil),
 		(*LockCommand_RestartSession)(nil),
 	}
 	file_lock_proto_msgTypes[10].OneofWrappers = []any{}

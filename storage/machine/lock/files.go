@@ -105,7 +105,7 @@ func clone(f *command.LockFile) *command.LockFile {
 	return &command.LockFile{
 		Dir: f.Dir, Created: f.Created, Version: f.Version, Value: f.Value, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid, MtimeMs: f.MtimeMs,
 		Ephemeral: f.Ephemeral, Holds: f.Holds, Absent: f.Absent, Size: f.Size, Entries: f.Entries, Chain: f.Chain,
-		Denied: f.Denied,
+		Denied: f.Denied, KeySpace: f.KeySpace, KeyFloor: f.KeyFloor, Writes: f.Writes, Lease: f.Lease,
 	}
 }
 
