@@ -3606,7 +3606,7 @@ var File_lock_service_proto protoreflect.FileDescriptor
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\x0ekeyspace.proto\x1a\n" +
-	"lock.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
+	"lock.proto\x1a\x15lock_keystreams.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
 	"\x12LockReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
@@ -3930,7 +3930,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\xb1\f\n" +
+	"\x12_history_revisions2\xf6\x0f\n" +
 	"\x04Lock\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
 	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
@@ -3942,7 +3942,16 @@ const file_lock_service_proto_rawDesc = "" +
 	"\aSetAttr\x12\x19.dc.v1.LockSetAttrRequest\x1a\x16.dc.v1.LockChangeReply\x121\n" +
 	"\x03Txn\x12\x15.dc.v1.LockTxnRequest\x1a\x13.dc.v1.LockTxnReply\x124\n" +
 	"\x04Txns\x12\x16.dc.v1.LockTxnsRequest\x1a\x14.dc.v1.LockTxnsReply\x124\n" +
-	"\x04Keys\x12\x16.dc.v1.LockKeysRequest\x1a\x14.dc.v1.LockKeysReply\x12=\n" +
+	"\x04Keys\x12\x16.dc.v1.LockKeysRequest\x1a\x14.dc.v1.LockKeysReply\x12<\n" +
+	"\n" +
+	"LeaseGrant\x12\x17.dc.v1.LockLeaseRequest\x1a\x15.dc.v1.LockLeaseReply\x12=\n" +
+	"\vLeaseRevoke\x12\x17.dc.v1.LockLeaseRequest\x1a\x15.dc.v1.LockLeaseReply\x12<\n" +
+	"\n" +
+	"LeaseRenew\x12\x17.dc.v1.LockLeaseRequest\x1a\x15.dc.v1.LockLeaseReply\x12A\n" +
+	"\x0fLeaseTimeToLive\x12\x17.dc.v1.LockLeaseRequest\x1a\x15.dc.v1.LockLeaseReply\x12;\n" +
+	"\tLeaseList\x12\x17.dc.v1.LockLeaseRequest\x1a\x15.dc.v1.LockLeaseReply\x12C\n" +
+	"\tKeyEvents\x12\x1b.dc.v1.LockKeyEventsRequest\x1a\x19.dc.v1.LockKeyEventsReply\x12C\n" +
+	"\aKeyFeed\x12\x1b.dc.v1.LockKeyEventsRequest\x1a\x19.dc.v1.LockKeyEventsReply0\x01\x12=\n" +
 	"\aAcquire\x12\x19.dc.v1.LockAcquireRequest\x1a\x17.dc.v1.LockAcquireReply\x129\n" +
 	"\x05Await\x12\x17.dc.v1.LockAwaitRequest\x1a\x17.dc.v1.LockAcquireReply\x12<\n" +
 	"\aRelease\x12\x19.dc.v1.LockReleaseRequest\x1a\x16.dc.v1.LockChangeReply\x12;\n" +
@@ -4033,7 +4042,11 @@ var file_lock_service_proto_goTypes = []any{
 	(*command.Refusal)(nil),        // 54: dc.command.v1.Refusal
 	(*command.KeyCall)(nil),        // 55: dc.command.v1.KeyCall
 	(*command.KeyOutcome)(nil),     // 56: dc.command.v1.KeyOutcome
-	(*command.LockResult)(nil),     // 57: dc.command.v1.LockResult
+	(*LockLeaseRequest)(nil),       // 57: dc.v1.LockLeaseRequest
+	(*LockKeyEventsRequest)(nil),   // 58: dc.v1.LockKeyEventsRequest
+	(*LockLeaseReply)(nil),         // 59: dc.v1.LockLeaseReply
+	(*LockKeyEventsReply)(nil),     // 60: dc.v1.LockKeyEventsReply
+	(*command.LockResult)(nil),     // 61: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
 	50, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
@@ -4103,49 +4116,63 @@ var file_lock_service_proto_depIdxs = []int32{
 	18, // 64: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
 	19, // 65: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
 	21, // 66: dc.v1.Lock.Keys:input_type -> dc.v1.LockKeysRequest
-	26, // 67: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	28, // 68: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	29, // 69: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	13, // 70: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
-	30, // 71: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	32, // 72: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	34, // 73: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	36, // 74: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	37, // 75: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	40, // 76: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	43, // 77: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	45, // 78: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	48, // 79: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	49, // 80: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	2,  // 81: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
-	5,  // 82: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	7,  // 83: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	9,  // 84: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	17, // 85: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	17, // 86: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	17, // 87: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	17, // 88: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	17, // 89: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	25, // 90: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	20, // 91: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
-	22, // 92: dc.v1.Lock.Keys:output_type -> dc.v1.LockKeysReply
-	27, // 93: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	27, // 94: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	17, // 95: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	57, // 96: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
-	31, // 97: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	33, // 98: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	35, // 99: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	17, // 100: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	39, // 101: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	42, // 102: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	44, // 103: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	46, // 104: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	17, // 105: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	17, // 106: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	17, // 107: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
-	82, // [82:108] is the sub-list for method output_type
-	56, // [56:82] is the sub-list for method input_type
+	57, // 67: dc.v1.Lock.LeaseGrant:input_type -> dc.v1.LockLeaseRequest
+	57, // 68: dc.v1.Lock.LeaseRevoke:input_type -> dc.v1.LockLeaseRequest
+	57, // 69: dc.v1.Lock.LeaseRenew:input_type -> dc.v1.LockLeaseRequest
+	57, // 70: dc.v1.Lock.LeaseTimeToLive:input_type -> dc.v1.LockLeaseRequest
+	57, // 71: dc.v1.Lock.LeaseList:input_type -> dc.v1.LockLeaseRequest
+	58, // 72: dc.v1.Lock.KeyEvents:input_type -> dc.v1.LockKeyEventsRequest
+	58, // 73: dc.v1.Lock.KeyFeed:input_type -> dc.v1.LockKeyEventsRequest
+	26, // 74: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	28, // 75: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	29, // 76: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	13, // 77: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	30, // 78: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	32, // 79: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	34, // 80: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	36, // 81: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	37, // 82: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	40, // 83: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	43, // 84: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	45, // 85: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	48, // 86: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	49, // 87: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	2,  // 88: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
+	5,  // 89: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	7,  // 90: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	9,  // 91: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	17, // 92: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	17, // 93: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	17, // 94: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	17, // 95: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	17, // 96: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	25, // 97: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	20, // 98: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
+	22, // 99: dc.v1.Lock.Keys:output_type -> dc.v1.LockKeysReply
+	59, // 100: dc.v1.Lock.LeaseGrant:output_type -> dc.v1.LockLeaseReply
+	59, // 101: dc.v1.Lock.LeaseRevoke:output_type -> dc.v1.LockLeaseReply
+	59, // 102: dc.v1.Lock.LeaseRenew:output_type -> dc.v1.LockLeaseReply
+	59, // 103: dc.v1.Lock.LeaseTimeToLive:output_type -> dc.v1.LockLeaseReply
+	59, // 104: dc.v1.Lock.LeaseList:output_type -> dc.v1.LockLeaseReply
+	60, // 105: dc.v1.Lock.KeyEvents:output_type -> dc.v1.LockKeyEventsReply
+	60, // 106: dc.v1.Lock.KeyFeed:output_type -> dc.v1.LockKeyEventsReply
+	27, // 107: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	27, // 108: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	17, // 109: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	61, // 110: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	31, // 111: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	33, // 112: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	35, // 113: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	17, // 114: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	39, // 115: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	42, // 116: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	44, // 117: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	46, // 118: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	17, // 119: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	17, // 120: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	17, // 121: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
+	89, // [89:122] is the sub-list for method output_type
+	56, // [56:89] is the sub-list for method input_type
 	56, // [56:56] is the sub-list for extension type_name
 	56, // [56:56] is the sub-list for extension extendee
 	0,  // [0:56] is the sub-list for field type_name
@@ -4156,6 +4183,7 @@ func file_lock_service_proto_init() {
 	if File_lock_service_proto != nil {
 		return
 	}
+	file_lock_keystreams_proto_init()
 	file_rpc_proto_init()
 	file_value_proto_init()
 	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}

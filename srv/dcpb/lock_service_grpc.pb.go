@@ -22,32 +22,39 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Lock_Stat_FullMethodName        = "/dc.v1.Lock/Stat"
-	Lock_Stats_FullMethodName       = "/dc.v1.Lock/Stats"
-	Lock_List_FullMethodName        = "/dc.v1.Lock/List"
-	Lock_Create_FullMethodName      = "/dc.v1.Lock/Create"
-	Lock_Put_FullMethodName         = "/dc.v1.Lock/Put"
-	Lock_Remove_FullMethodName      = "/dc.v1.Lock/Remove"
-	Lock_Rename_FullMethodName      = "/dc.v1.Lock/Rename"
-	Lock_SetAttr_FullMethodName     = "/dc.v1.Lock/SetAttr"
-	Lock_Txn_FullMethodName         = "/dc.v1.Lock/Txn"
-	Lock_Txns_FullMethodName        = "/dc.v1.Lock/Txns"
-	Lock_Keys_FullMethodName        = "/dc.v1.Lock/Keys"
-	Lock_Acquire_FullMethodName     = "/dc.v1.Lock/Acquire"
-	Lock_Await_FullMethodName       = "/dc.v1.Lock/Await"
-	Lock_Release_FullMethodName     = "/dc.v1.Lock/Release"
-	Lock_Batch_FullMethodName       = "/dc.v1.Lock/Batch"
-	Lock_Generation_FullMethodName  = "/dc.v1.Lock/Generation"
-	Lock_OpenSession_FullMethodName = "/dc.v1.Lock/OpenSession"
-	Lock_KeepAlive_FullMethodName   = "/dc.v1.Lock/KeepAlive"
-	Lock_EndSession_FullMethodName  = "/dc.v1.Lock/EndSession"
-	Lock_Holds_FullMethodName       = "/dc.v1.Lock/Holds"
-	Lock_Sessions_FullMethodName    = "/dc.v1.Lock/Sessions"
-	Lock_Totals_FullMethodName      = "/dc.v1.Lock/Totals"
-	Lock_Watch_FullMethodName       = "/dc.v1.Lock/Watch"
-	Lock_Compact_FullMethodName     = "/dc.v1.Lock/Compact"
-	Lock_Settings_FullMethodName    = "/dc.v1.Lock/Settings"
-	Lock_Replace_FullMethodName     = "/dc.v1.Lock/Replace"
+	Lock_Stat_FullMethodName            = "/dc.v1.Lock/Stat"
+	Lock_Stats_FullMethodName           = "/dc.v1.Lock/Stats"
+	Lock_List_FullMethodName            = "/dc.v1.Lock/List"
+	Lock_Create_FullMethodName          = "/dc.v1.Lock/Create"
+	Lock_Put_FullMethodName             = "/dc.v1.Lock/Put"
+	Lock_Remove_FullMethodName          = "/dc.v1.Lock/Remove"
+	Lock_Rename_FullMethodName          = "/dc.v1.Lock/Rename"
+	Lock_SetAttr_FullMethodName         = "/dc.v1.Lock/SetAttr"
+	Lock_Txn_FullMethodName             = "/dc.v1.Lock/Txn"
+	Lock_Txns_FullMethodName            = "/dc.v1.Lock/Txns"
+	Lock_Keys_FullMethodName            = "/dc.v1.Lock/Keys"
+	Lock_LeaseGrant_FullMethodName      = "/dc.v1.Lock/LeaseGrant"
+	Lock_LeaseRevoke_FullMethodName     = "/dc.v1.Lock/LeaseRevoke"
+	Lock_LeaseRenew_FullMethodName      = "/dc.v1.Lock/LeaseRenew"
+	Lock_LeaseTimeToLive_FullMethodName = "/dc.v1.Lock/LeaseTimeToLive"
+	Lock_LeaseList_FullMethodName       = "/dc.v1.Lock/LeaseList"
+	Lock_KeyEvents_FullMethodName       = "/dc.v1.Lock/KeyEvents"
+	Lock_KeyFeed_FullMethodName         = "/dc.v1.Lock/KeyFeed"
+	Lock_Acquire_FullMethodName         = "/dc.v1.Lock/Acquire"
+	Lock_Await_FullMethodName           = "/dc.v1.Lock/Await"
+	Lock_Release_FullMethodName         = "/dc.v1.Lock/Release"
+	Lock_Batch_FullMethodName           = "/dc.v1.Lock/Batch"
+	Lock_Generation_FullMethodName      = "/dc.v1.Lock/Generation"
+	Lock_OpenSession_FullMethodName     = "/dc.v1.Lock/OpenSession"
+	Lock_KeepAlive_FullMethodName       = "/dc.v1.Lock/KeepAlive"
+	Lock_EndSession_FullMethodName      = "/dc.v1.Lock/EndSession"
+	Lock_Holds_FullMethodName           = "/dc.v1.Lock/Holds"
+	Lock_Sessions_FullMethodName        = "/dc.v1.Lock/Sessions"
+	Lock_Totals_FullMethodName          = "/dc.v1.Lock/Totals"
+	Lock_Watch_FullMethodName           = "/dc.v1.Lock/Watch"
+	Lock_Compact_FullMethodName         = "/dc.v1.Lock/Compact"
+	Lock_Settings_FullMethodName        = "/dc.v1.Lock/Settings"
+	Lock_Replace_FullMethodName         = "/dc.v1.Lock/Replace"
 )
 
 // LockClient is the client API for Lock service.
@@ -69,6 +76,14 @@ type LockClient interface {
 	Txns(ctx context.Context, in *LockTxnsRequest, opts ...grpc.CallOption) (*LockTxnsReply, error)
 	// Keys runs calls to a key space in order. Format 0.13.
 	Keys(ctx context.Context, in *LockKeysRequest, opts ...grpc.CallOption) (*LockKeysReply, error)
+	// The leases and events of key spaces. Format 0.13.
+	LeaseGrant(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error)
+	LeaseRevoke(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error)
+	LeaseRenew(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error)
+	LeaseTimeToLive(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error)
+	LeaseList(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error)
+	KeyEvents(ctx context.Context, in *LockKeyEventsRequest, opts ...grpc.CallOption) (*LockKeyEventsReply, error)
+	KeyFeed(ctx context.Context, in *LockKeyEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LockKeyEventsReply], error)
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(ctx context.Context, in *LockAcquireRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
 	Await(ctx context.Context, in *LockAwaitRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
@@ -209,6 +224,85 @@ func (c *lockClient) Keys(ctx context.Context, in *LockKeysRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *lockClient) LeaseGrant(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockLeaseReply)
+	err := c.cc.Invoke(ctx, Lock_LeaseGrant_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) LeaseRevoke(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockLeaseReply)
+	err := c.cc.Invoke(ctx, Lock_LeaseRevoke_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) LeaseRenew(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockLeaseReply)
+	err := c.cc.Invoke(ctx, Lock_LeaseRenew_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) LeaseTimeToLive(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockLeaseReply)
+	err := c.cc.Invoke(ctx, Lock_LeaseTimeToLive_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) LeaseList(ctx context.Context, in *LockLeaseRequest, opts ...grpc.CallOption) (*LockLeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockLeaseReply)
+	err := c.cc.Invoke(ctx, Lock_LeaseList_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) KeyEvents(ctx context.Context, in *LockKeyEventsRequest, opts ...grpc.CallOption) (*LockKeyEventsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockKeyEventsReply)
+	err := c.cc.Invoke(ctx, Lock_KeyEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) KeyFeed(ctx context.Context, in *LockKeyEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LockKeyEventsReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Lock_ServiceDesc.Streams[0], Lock_KeyFeed_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[LockKeyEventsRequest, LockKeyEventsReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Lock_KeyFeedClient = grpc.ServerStreamingClient[LockKeyEventsReply]
+
 func (c *lockClient) Acquire(ctx context.Context, in *LockAcquireRequest, opts ...grpc.CallOption) (*LockAcquireReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LockAcquireReply)
@@ -321,7 +415,7 @@ func (c *lockClient) Totals(ctx context.Context, in *LockTotalsRequest, opts ...
 
 func (c *lockClient) Watch(ctx context.Context, in *LockWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LockWatchReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Lock_ServiceDesc.Streams[0], Lock_Watch_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Lock_ServiceDesc.Streams[1], Lock_Watch_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -387,6 +481,14 @@ type LockServer interface {
 	Txns(context.Context, *LockTxnsRequest) (*LockTxnsReply, error)
 	// Keys runs calls to a key space in order. Format 0.13.
 	Keys(context.Context, *LockKeysRequest) (*LockKeysReply, error)
+	// The leases and events of key spaces. Format 0.13.
+	LeaseGrant(context.Context, *LockLeaseRequest) (*LockLeaseReply, error)
+	LeaseRevoke(context.Context, *LockLeaseRequest) (*LockLeaseReply, error)
+	LeaseRenew(context.Context, *LockLeaseRequest) (*LockLeaseReply, error)
+	LeaseTimeToLive(context.Context, *LockLeaseRequest) (*LockLeaseReply, error)
+	LeaseList(context.Context, *LockLeaseRequest) (*LockLeaseReply, error)
+	KeyEvents(context.Context, *LockKeyEventsRequest) (*LockKeyEventsReply, error)
+	KeyFeed(*LockKeyEventsRequest, grpc.ServerStreamingServer[LockKeyEventsReply]) error
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error)
 	Await(context.Context, *LockAwaitRequest) (*LockAcquireReply, error)
@@ -449,6 +551,27 @@ func (UnimplementedLockServer) Txns(context.Context, *LockTxnsRequest) (*LockTxn
 }
 func (UnimplementedLockServer) Keys(context.Context, *LockKeysRequest) (*LockKeysReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Keys not implemented")
+}
+func (UnimplementedLockServer) LeaseGrant(context.Context, *LockLeaseRequest) (*LockLeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseGrant not implemented")
+}
+func (UnimplementedLockServer) LeaseRevoke(context.Context, *LockLeaseRequest) (*LockLeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseRevoke not implemented")
+}
+func (UnimplementedLockServer) LeaseRenew(context.Context, *LockLeaseRequest) (*LockLeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseRenew not implemented")
+}
+func (UnimplementedLockServer) LeaseTimeToLive(context.Context, *LockLeaseRequest) (*LockLeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseTimeToLive not implemented")
+}
+func (UnimplementedLockServer) LeaseList(context.Context, *LockLeaseRequest) (*LockLeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseList not implemented")
+}
+func (UnimplementedLockServer) KeyEvents(context.Context, *LockKeyEventsRequest) (*LockKeyEventsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeyEvents not implemented")
+}
+func (UnimplementedLockServer) KeyFeed(*LockKeyEventsRequest, grpc.ServerStreamingServer[LockKeyEventsReply]) error {
+	return status.Error(codes.Unimplemented, "method KeyFeed not implemented")
 }
 func (UnimplementedLockServer) Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
@@ -713,6 +836,125 @@ func _Lock_Keys_Handler(srv interface{}, ctx context.Context, dec func(interface
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _Lock_LeaseGrant_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).LeaseGrant(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_LeaseGrant_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).LeaseGrant(ctx, req.(*LockLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_LeaseRevoke_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).LeaseRevoke(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_LeaseRevoke_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).LeaseRevoke(ctx, req.(*LockLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_LeaseRenew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).LeaseRenew(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_LeaseRenew_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).LeaseRenew(ctx, req.(*LockLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_LeaseTimeToLive_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).LeaseTimeToLive(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_LeaseTimeToLive_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).LeaseTimeToLive(ctx, req.(*LockLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_LeaseList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).LeaseList(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_LeaseList_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).LeaseList(ctx, req.(*LockLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_KeyEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockKeyEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).KeyEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_KeyEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).KeyEvents(ctx, req.(*LockKeyEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_KeyFeed_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(LockKeyEventsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(LockServer).KeyFeed(m, &grpc.GenericServerStream[LockKeyEventsRequest, LockKeyEventsReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Lock_KeyFeedServer = grpc.ServerStreamingServer[LockKeyEventsReply]
 
 func _Lock_Acquire_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LockAcquireRequest)
@@ -1029,6 +1271,30 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Lock_Keys_Handler,
 		},
 		{
+			MethodName: "LeaseGrant",
+			Handler:    _Lock_LeaseGrant_Handler,
+		},
+		{
+			MethodName: "LeaseRevoke",
+			Handler:    _Lock_LeaseRevoke_Handler,
+		},
+		{
+			MethodName: "LeaseRenew",
+			Handler:    _Lock_LeaseRenew_Handler,
+		},
+		{
+			MethodName: "LeaseTimeToLive",
+			Handler:    _Lock_LeaseTimeToLive_Handler,
+		},
+		{
+			MethodName: "LeaseList",
+			Handler:    _Lock_LeaseList_Handler,
+		},
+		{
+			MethodName: "KeyEvents",
+			Handler:    _Lock_KeyEvents_Handler,
+		},
+		{
 			MethodName: "Acquire",
 			Handler:    _Lock_Acquire_Handler,
 		},
@@ -1086,6 +1352,11 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "KeyFeed",
+			Handler:       _Lock_KeyFeed_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "Watch",
 			Handler:       _Lock_Watch_Handler,

@@ -96,10 +96,11 @@ func footprintOf(c *command.LockCommand) *footprint {
 		f.addTxns(op.Txn)
 	case *command.LockCommand_Txns:
 		f.addTxns(op.Txns.Txns...)
-	case *command.LockCommand_OpenSession, *command.LockCommand_EndSession, *command.LockCommand_Reap:
+	case *command.LockCommand_OpenSession, *command.LockCommand_EndSession, *command.LockCommand_Reap,
+		*command.LockCommand_RevokeLease:
 		f.Values = []shortlease.Key{{Expires: true}}
 	case *command.LockCommand_Acquire, *command.LockCommand_Advance, *command.LockCommand_Compact,
-		*command.LockCommand_RestartSession:
+		*command.LockCommand_RestartSession, *command.LockCommand_GrantLease:
 	default:
 		f.Values = []shortlease.Key{{}}
 	}

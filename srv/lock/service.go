@@ -125,7 +125,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 		if rev, ok := ev.(*command.LockHistory); ok {
 			h.append(rev)
 		}
-		if t != nil {
+		if t != nil && !t.keyLeases.observe(ev) {
 			t.observe(ev)
 		}
 	}

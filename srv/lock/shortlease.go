@@ -53,9 +53,14 @@ func (s *Service) grantShort(out *dcpb.LockStatReply, r statRequest, rd storage.
 		untrusted(h) && checkView(rd, "lock.stat", rpc.Principal(h), path, 0, dc.MayRead) != nil {
 		return
 	}
-	t, leased := s.leaders.Of(dc.GroupID(h.GetGroup())), shortlease.Key{Name: path, Expires: f.Ephemeral}
+	t, leased := s.leaders.Of(dc.GroupID(h.GetGroup())), shortlease.Key{Name: path, Expires: expires(rd, path, f)}
 	out.ShortLease = t != nil && t.shortLeases.Grant(t.replica.Group(), r.GetShortLease(), leased, asked)
 	if out.ShortLease && uint64(len(f.Value)) < f.Size && f.Size <= dc.SmallValueBytes {
 		f.Value = lock.Value(rd, path)
 	}
+}
+
+// expires reports whether a file goes with a session or with the lease of a key.
+func expires(rd storage.Reader, path string, f *dcpb.LockFileInfo) bool {
+	return f.Ephemeral || lock.Stat(rd, path).GetLease() != 0
 }

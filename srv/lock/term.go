@@ -42,6 +42,7 @@ type term struct {
 
 	dirs        *shortlease.Dirs
 	shortLeases shortlease.Table
+	keyLeases   *keyLeases
 
 	mu      sync.Mutex
 	epoch   uint64
@@ -77,6 +78,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
+		keyLeases: newKeyLeases(),
 	}
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
 	t.gate = gate.New(gate.Config{
@@ -94,6 +96,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		}
 	}
 	s.log.Info("leads the lock group", "group", r.Group().String(), "sessions", t.sessions())
+	running.Go(func() { t.expireLeases(ctx, t.epoch) })
 	t.run(ctx)
 }
 

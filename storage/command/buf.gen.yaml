@@ -6,6 +6,7 @@ inputs:
       - storage/command/common.proto
       - storage/command/data.proto
       - storage/command/data_catalog.proto
+      - storage/command/keylease.proto
       - storage/command/keyspace.proto
       - storage/command/kv.proto
       - storage/command/kv_index.proto

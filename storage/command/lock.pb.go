@@ -172,6 +172,8 @@ type LockCommand struct {
 	//	*LockCommand_Batch
 	//	*LockCommand_Txns
 	//	*LockCommand_Keys
+	//	*LockCommand_GrantLease
+	//	*LockCommand_RevokeLease
 	//	*LockCommand_RestartSession
 	Op            isLockCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
@@ -384,6 +386,24 @@ func (x *LockCommand) GetKeys() *KeyCalls {
 	return nil
 }
 
+func (x *LockCommand) GetGrantLease() *KeyLeaseGrant {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_GrantLease); ok {
+			return x.GrantLease
+		}
+	}
+	return nil
+}
+
+func (x *LockCommand) GetRevokeLease() *KeyLeaseRevoke {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_RevokeLease); ok {
+			return x.RevokeLease
+		}
+	}
+	return nil
+}
+
 func (x *LockCommand) GetRestartSession() *LockRestartSession {
 	if x != nil {
 		if x, ok := x.Op.(*LockCommand_RestartSession); ok {
@@ -469,6 +489,14 @@ type LockCommand_Keys struct {
 	Keys *KeyCalls `protobuf:"bytes,41,opt,name=keys,proto3,oneof"` // format 0.13
 }
 
+type LockCommand_GrantLease struct {
+	GrantLease *KeyLeaseGrant `protobuf:"bytes,50,opt,name=grant_lease,json=grantLease,proto3,oneof"` // format 0.13, as the next
+}
+
+type LockCommand_RevokeLease struct {
+	RevokeLease *KeyLeaseRevoke `protobuf:"bytes,51,opt,name=revoke_lease,json=revokeLease,proto3,oneof"`
+}
+
 type LockCommand_RestartSession struct {
 	RestartSession *LockRestartSession `protobuf:"bytes,130,opt,name=restart_session,json=restartSession,proto3,oneof"` // format 0.13
 }
@@ -508,6 +536,10 @@ func (*LockCommand_Batch) isLockCommand_Op() {}
 func (*LockCommand_Txns) isLockCommand_Op() {}
 
 func (*LockCommand_Keys) isLockCommand_Op() {}
+
+func (*LockCommand_GrantLease) isLockCommand_Op() {}
+
+func (*LockCommand_RevokeLease) isLockCommand_Op() {}
 
 func (*LockCommand_RestartSession) isLockCommand_Op() {}
 
@@ -2264,6 +2296,7 @@ type LockResult struct {
 	Txns          []*LockResult          `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`         // of LockTxns: the results of the first transactions; the others have not run
 	Refusal       *Refusal               `protobuf:"bytes,41,opt,name=refusal,proto3" json:"refusal,omitempty"`   // of one of those
 	Keys          []*KeyOutcome          `protobuf:"bytes,42,rep,name=keys,proto3" json:"keys,omitempty"`         // of KeyCalls: the outcomes of the first calls; the others have not run
+	Lease         *KeyLease              `protobuf:"bytes,50,opt,name=lease,proto3" json:"lease,omitempty"`       // that was granted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2392,6 +2425,13 @@ func (x *LockResult) GetRefusal() *Refusal {
 func (x *LockResult) GetKeys() []*KeyOutcome {
 	if x != nil {
 		return x.Keys
+	}
+	return nil
+}
+
+func (x *LockResult) GetLease() *KeyLease {
+	if x != nil {
+		return x.Lease
 	}
 	return nil
 }
@@ -2617,6 +2657,10 @@ type LockState struct {
 	Keys          uint64 `protobuf:"varint,40,opt,name=keys,proto3" json:"keys,omitempty"`
 	KeyBytes      uint64 `protobuf:"varint,41,opt,name=key_bytes,json=keyBytes,proto3" json:"key_bytes,omitempty"`    // of their names and values
 	KeySpaces     bool   `protobuf:"varint,42,opt,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"` // there has been one
+	Leases        uint64 `protobuf:"varint,50,opt,name=leases,proto3" json:"leases,omitempty"`
+	LastLease     uint64 `protobuf:"varint,51,opt,name=last_lease,json=lastLease,proto3" json:"last_lease,omitempty"`               // the serial of the latest
+	LastKeyChange uint64 `protobuf:"varint,52,opt,name=last_key_change,json=lastKeyChange,proto3" json:"last_key_change,omitempty"` // a revision, as the next
+	KeysRestored  uint64 `protobuf:"varint,53,opt,name=keys_restored,json=keysRestored,proto3" json:"keys_restored,omitempty"`      // of the latest restore or recovery
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2782,6 +2826,34 @@ func (x *LockState) GetKeySpaces() bool {
 		return x.KeySpaces
 	}
 	return false
+}
+
+func (x *LockState) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *LockState) GetLastLease() uint64 {
+	if x != nil {
+		return x.LastLease
+	}
+	return 0
+}
+
+func (x *LockState) GetLastKeyChange() uint64 {
+	if x != nil {
+		return x.LastKeyChange
+	}
+	return 0
+}
+
+func (x *LockState) GetKeysRestored() uint64 {
+	if x != nil {
+		return x.KeysRestored
+	}
+	return 0
 }
 
 // LockFiled says where a pack of history lies (commands of version 3 on).
@@ -3392,7 +3464,7 @@ var File_lock_proto protoreflect.FileDescriptor
 const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekeyspace.proto\"\xc9\b\n" +
+	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekeylease.proto\x1a\x0ekeyspace.proto\"\xce\t\n" +
 	"\vLockCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x123\n" +
 	"\x06create\x18\x02 \x01(\v2\x19.dc.command.v1.LockCreateH\x00R\x06create\x12*\n" +
@@ -3414,7 +3486,10 @@ const file_lock_proto_rawDesc = "" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettings\x120\n" +
 	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batch\x12-\n" +
 	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txns\x12-\n" +
-	"\x04keys\x18) \x01(\v2\x17.dc.command.v1.KeyCallsH\x00R\x04keys\x12M\n" +
+	"\x04keys\x18) \x01(\v2\x17.dc.command.v1.KeyCallsH\x00R\x04keys\x12?\n" +
+	"\vgrant_lease\x182 \x01(\v2\x1c.dc.command.v1.KeyLeaseGrantH\x00R\n" +
+	"grantLease\x12B\n" +
+	"\frevoke_lease\x183 \x01(\v2\x1d.dc.command.v1.KeyLeaseRevokeH\x00R\vrevokeLease\x12M\n" +
 	"\x0frestart_session\x18\x82\x01 \x01(\v2!.dc.command.v1.LockRestartSessionH\x00R\x0erestartSessionB\x04\n" +
 	"\x02op\"6\n" +
 	"\bLockTxns\x12*\n" +
@@ -3594,7 +3669,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions\"\xec\x03\n" +
+	"\x12_history_revisions\"\x9b\x04\n" +
 	"\n" +
 	"LockResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
@@ -3611,7 +3686,8 @@ const file_lock_proto_rawDesc = "" +
 	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\x12-\n" +
 	"\x04txns\x18( \x03(\v2\x19.dc.command.v1.LockResultR\x04txns\x120\n" +
 	"\arefusal\x18) \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\x12-\n" +
-	"\x04keys\x18* \x03(\v2\x19.dc.command.v1.KeyOutcomeR\x04keys\"\xdd\x03\n" +
+	"\x04keys\x18* \x03(\v2\x19.dc.command.v1.KeyOutcomeR\x04keys\x12-\n" +
+	"\x05lease\x182 \x01(\v2\x17.dc.command.v1.KeyLeaseR\x05lease\"\xdd\x03\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3633,7 +3709,7 @@ const file_lock_proto_rawDesc = "" +
 	"\tkey_space\x18( \x01(\bR\bkeySpace\x12\x1b\n" +
 	"\tkey_floor\x18) \x01(\x04R\bkeyFloor\x12\x16\n" +
 	"\x06writes\x18* \x01(\x04R\x06writes\x12\x14\n" +
-	"\x05lease\x18+ \x01(\x03R\x05lease\"\xd1\x04\n" +
+	"\x05lease\x18+ \x01(\x03R\x05lease\"\xd5\x05\n" +
 	"\tLockState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x02 \x01(\x04R\tcompacted\x12\x14\n" +
@@ -3655,7 +3731,12 @@ const file_lock_proto_rawDesc = "" +
 	"\x04keys\x18( \x01(\x04R\x04keys\x12\x1b\n" +
 	"\tkey_bytes\x18) \x01(\x04R\bkeyBytes\x12\x1d\n" +
 	"\n" +
-	"key_spaces\x18* \x01(\bR\tkeySpaces\"\x9a\x01\n" +
+	"key_spaces\x18* \x01(\bR\tkeySpaces\x12\x16\n" +
+	"\x06leases\x182 \x01(\x04R\x06leases\x12\x1d\n" +
+	"\n" +
+	"last_lease\x183 \x01(\x04R\tlastLease\x12&\n" +
+	"\x0flast_key_change\x184 \x01(\x04R\rlastKeyChange\x12#\n" +
+	"\rkeys_restored\x185 \x01(\x04R\fkeysRestored\"\x9a\x01\n" +
 	"\tLockFiled\x12\x18\n" +
 	"\asegment\x18\x01 \x01(\x04R\asegment\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x14\n" +
@@ -3778,8 +3859,11 @@ var file_lock_proto_goTypes = []any{
 	(*LockHistory)(nil),        // 35: dc.command.v1.LockHistory
 	(*LockEvent)(nil),          // 36: dc.command.v1.LockEvent
 	(*KeyCalls)(nil),           // 37: dc.command.v1.KeyCalls
-	(*Refusal)(nil),            // 38: dc.command.v1.Refusal
-	(*KeyOutcome)(nil),         // 39: dc.command.v1.KeyOutcome
+	(*KeyLeaseGrant)(nil),      // 38: dc.command.v1.KeyLeaseGrant
+	(*KeyLeaseRevoke)(nil),     // 39: dc.command.v1.KeyLeaseRevoke
+	(*Refusal)(nil),            // 40: dc.command.v1.Refusal
+	(*KeyOutcome)(nil),         // 41: dc.command.v1.KeyOutcome
+	(*KeyLease)(nil),           // 42: dc.command.v1.KeyLease
 }
 var file_lock_proto_depIdxs = []int32{
 	7,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
@@ -3800,44 +3884,47 @@ var file_lock_proto_depIdxs = []int32{
 	4,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
 	3,  // 16: dc.command.v1.LockCommand.txns:type_name -> dc.command.v1.LockTxns
 	37, // 17: dc.command.v1.LockCommand.keys:type_name -> dc.command.v1.KeyCalls
-	22, // 18: dc.command.v1.LockCommand.restart_session:type_name -> dc.command.v1.LockRestartSession
-	14, // 19: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
-	5,  // 20: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
-	13, // 21: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
-	9,  // 22: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	17, // 23: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	18, // 24: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
-	13, // 25: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 26: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	13, // 27: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
-	8,  // 28: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	13, // 29: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 30: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
-	13, // 31: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
-	13, // 32: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
-	15, // 33: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	16, // 34: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	16, // 35: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	13, // 36: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
-	38, // 37: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
-	0,  // 38: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	13, // 39: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
-	28, // 40: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	28, // 41: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	6,  // 42: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	27, // 43: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
-	38, // 44: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
-	39, // 45: dc.command.v1.LockResult.keys:type_name -> dc.command.v1.KeyOutcome
-	36, // 46: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 47: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	28, // 48: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	32, // 49: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	28, // 50: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	38, // 18: dc.command.v1.LockCommand.grant_lease:type_name -> dc.command.v1.KeyLeaseGrant
+	39, // 19: dc.command.v1.LockCommand.revoke_lease:type_name -> dc.command.v1.KeyLeaseRevoke
+	22, // 20: dc.command.v1.LockCommand.restart_session:type_name -> dc.command.v1.LockRestartSession
+	14, // 21: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
+	5,  // 22: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
+	13, // 23: dc.command.v1.LockBatch.checked_for:type_name -> dc.command.v1.LockCaller
+	9,  // 24: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	17, // 25: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 26: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	13, // 27: dc.command.v1.LockCreate.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 28: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	13, // 29: dc.command.v1.LockPut.checked_for:type_name -> dc.command.v1.LockCaller
+	8,  // 30: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 31: dc.command.v1.LockRemove.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 32: dc.command.v1.LockRename.checked_for:type_name -> dc.command.v1.LockCaller
+	13, // 33: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	13, // 34: dc.command.v1.LockSetAttr.checked_for:type_name -> dc.command.v1.LockCaller
+	15, // 35: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	16, // 36: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	16, // 37: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	13, // 38: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	40, // 39: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
+	0,  // 40: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	13, // 41: dc.command.v1.LockAcquire.checked_for:type_name -> dc.command.v1.LockCaller
+	28, // 42: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	28, // 43: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	6,  // 44: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	27, // 45: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
+	40, // 46: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
+	41, // 47: dc.command.v1.LockResult.keys:type_name -> dc.command.v1.KeyOutcome
+	42, // 48: dc.command.v1.LockResult.lease:type_name -> dc.command.v1.KeyLease
+	36, // 49: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 50: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	28, // 51: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	32, // 52: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	28, // 53: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -3846,6 +3933,7 @@ func file_lock_proto_init() {
 		return
 	}
 	file_common_proto_init()
+	file_keylease_proto_init()
 	file_keyspace_proto_init()
 	file_lock_proto_msgTypes[0].OneofWrappers = []any{
 		(*LockCommand_Create)(nil),
@@ -3866,6 +3954,8 @@ func file_lock_proto_init() {
 		(*LockCommand_Batch)(nil),
 		(*LockCommand_Txns)(nil),
 		(*LockCommand_Keys)(nil),
+		(*LockCommand_GrantLease)(nil),
+		(*LockCommand_RevokeLease)(nil),
 		(*LockCommand_RestartSession)(nil),
 	}
 	file_lock_proto_msgTypes[10].OneofWrappers = []any{}

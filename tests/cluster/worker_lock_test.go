@@ -15,6 +15,8 @@ func init() {
 		"Batch", "Replace", "Txn", "Txns", "Acquire", "Await", "Watch", "Holds", "Sessions", "Totals")
 	everyMethod(rows, asNode, "dc.v1.Lock", "Generation", "OpenSession", "KeepAlive", "EndSession", "Release")
 	everyMethod(rows, closed, "dc.v1.Lock", "Compact", "Settings")
+	everyMethod(rows, closed, "dc.v1.Lock", "LeaseGrant", "LeaseRevoke", "LeaseRenew", "LeaseTimeToLive", "LeaseList",
+		"KeyEvents", "KeyFeed")
 	workerSuites["lock"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerLocks(t, w)
 		f.files(t)

@@ -99,6 +99,10 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 	case *command.LockCommand_TakeOver:
 		s.state.Epoch++
 		return &command.LockResult{Epoch: s.state.Epoch}, nil
+	case *command.LockCommand_GrantLease:
+		return s.grantLease(op.GrantLease)
+	case *command.LockCommand_RevokeLease:
+		return s.revokeLease(op.RevokeLease)
 	case *command.LockCommand_Compact:
 		return s.compact(op.Compact)
 	case *command.LockCommand_Settings:
@@ -171,6 +175,10 @@ func Command(op any) *command.LockCommand {
 		c.Op = &command.LockCommand_Reap{Reap: op}
 	case *command.LockTakeOver:
 		c.Op = &command.LockCommand_TakeOver{TakeOver: op}
+	case *command.KeyLeaseGrant:
+		c.Op = &command.LockCommand_GrantLease{GrantLease: op}
+	case *command.KeyLeaseRevoke:
+		c.Op = &command.LockCommand_RevokeLease{RevokeLease: op}
 	case *command.LockCompact:
 		c.Op = &command.LockCommand_Compact{Compact: op}
 	case *command.LockSettings:

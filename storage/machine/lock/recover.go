@@ -10,5 +10,6 @@ func Recover(tx storage.Tx, floor uint64) {
 	st.Revision = max(st.Revision+1, floor)
 	st.Compacted = st.Revision
 	st.NextSession, st.Epoch = max(st.NextSession, floor), max(st.Epoch, floor)
+	markKeysRestored(st)
 	s.flush()
 }

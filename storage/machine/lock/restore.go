@@ -36,6 +36,7 @@ func Restore(e *edit.Editor, floor uint64) {
 		st := s.state
 		st.Revision = max(st.Revision+1, floor)
 		st.Compacted, st.Swept = st.Revision, st.Revision
+		markKeysRestored(st)
 		return false
 	})
 }
