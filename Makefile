@@ -45,7 +45,7 @@ RACE_LISTS := tests/tools/race-skip tests/tools/race-long
 RACE_SKIP := $(shell grep -h '^[A-Z^]' $(RACE_LISTS) | paste -sd'|')
 # These run real daemons through faults, and spend much of their time waiting. The second kind uses `dcctl local up`.
 DAEMONS := $(addprefix missingos/tests/,linear model survive upgrade)
-SCRIPT := $(addprefix missingos/tests/,script chaos backup kafka)
+SCRIPT := $(addprefix missingos/tests/,script chaos backup kafka etcd)
 # This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
 QUIET := missingos/tests/trips
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m

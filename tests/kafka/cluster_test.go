@@ -2,9 +2,6 @@ package kafka
 
 import (
 	"context"
-	"encoding/json"
-	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -20,7 +17,7 @@ import (
 // timeout is for whatever should happen soon, on a busy machine.
 const timeout = 3 * time.Minute
 
-// A cluster is three daemons that listen without TLS, and take anonymous callers for the user who runs the test.
+// A cluster is three daemons that listen without TLS, and take anonymous callers for root.
 // Starting one takes seconds, so tests without faults share one as subtests.
 type cluster struct {
 	*localcluster.Cluster
@@ -30,33 +27,8 @@ type cluster struct {
 func start(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{Cluster: localcluster.Start(t, 3, "DC_KAFKA_DIR")}
-	me, err := user.Current()
-	must(t, err)
-	if me.Uid != "0" {
-		must(t, os.Mkdir(c.path("auth/users/tester"), 0o755))
-		must(t, os.WriteFile(c.path("auth/users/tester/ctl"), []byte("uid "+me.Uid+"\n"), 0))
-		me.Username = "tester"
-	}
-	c.listen(t, "--no-tls", "--anonymous", me.Username)
+	c.brokers = c.Listen(t, "kafka", "--no-tls", "--anonymous", "root")
 	return c
-}
-
-// listen starts the listeners, or changes their flags.
-func (c *cluster) listen(t *testing.T, flags ...string) {
-	t.Helper()
-	c.dcctl(t, append([]string{"kafka", "start", "--port", "0"}, flags...)...)
-	var status struct{ Endpoints []string }
-	must(t, json.Unmarshal([]byte(c.dcctl(t, "kafka", "status", "--json")), &status))
-	c.brokers = status.Endpoints
-}
-
-func (c *cluster) dcctl(t *testing.T, args ...string) string {
-	t.Helper()
-	out, err := c.Dcctl(args...)
-	if err != nil {
-		t.Fatalf("dcctl %v: %v\n%s\n%s", args, err, out, c.Logs())
-	}
-	return out
 }
 
 // path returns that of a file of /dc on node 1.

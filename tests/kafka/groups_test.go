@@ -23,7 +23,7 @@ const groupPartitions = 6
 func TestGroups(t *testing.T) {
 	c := start(t)
 	// Otherwise the cluster may move the leadership to spread its load, and members would have to join again.
-	c.dcctl(t, "group", "move", "topic/0", "--leader", "n2")
+	c.Run(t, "group", "move", "topic/0", "--leader", "n2")
 	cl := c.client(t)
 	waitUntil(t, func() error {
 		found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: "any"}).RequestWith(soon(t), cl)
@@ -249,7 +249,7 @@ func coordinatorIsKilled(t *testing.T, c *cluster) {
 	found, err := (&kmsg.FindCoordinatorRequest{CoordinatorKey: m.name}).RequestWith(soon(t), m.cl)
 	must(t, err)
 	m.send()
-	c.dcctl(t, "local", "kill", strconv.Itoa(int(found.NodeID)))
+	c.Run(t, "local", "kill", strconv.Itoa(int(found.NodeID)))
 	progress()
 	m.settle()
 }

@@ -90,7 +90,7 @@ func TestAnIdempotentProducersMessagesArriveOnceAndInOrder(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Errorf("the producer does not go on without node %s\n%s", node, c.Logs())
 		}
-		c.dcctl(t, "local", "start", node)
+		c.Run(t, "local", "start", node)
 	}
 	finish()
 

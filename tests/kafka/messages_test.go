@@ -153,7 +153,7 @@ func TestMessages(t *testing.T) {
 	t.Run("every broker checks the modes", func(t *testing.T) {
 		must(t, os.Mkdir(c.path("auth/users/stranger"), 0o755))
 		must(t, os.WriteFile(c.path("auth/users/stranger/ctl"), []byte("uid 54321\n"), 0))
-		c.listen(t, "--no-tls", "--anonymous", "stranger")
+		c.brokers = c.Listen(t, "kafka", "--no-tls", "--anonymous", "stranger")
 		for mode, want := range map[os.FileMode]int16{0o711: kerr.TopicAuthorizationFailed.Code, 0o755: 0} {
 			must(t, os.Chmod(c.path("topics/times"), mode))
 			for _, broker := range c.client(t).SeedBrokers() {

@@ -153,7 +153,7 @@ func offsetsAreFiles(t *testing.T, c *cluster) {
 	must(t, errors.Join(s.commit(1, 2, "note"), s.commit(2, 99, "")))
 	s.wantOffsets(4, "-1 2note 99 -1")
 	s.wantOffsets(0, "2note 99")
-	lag := strings.Join(strings.Fields(c.dcctl(t, "topic", "lag", m.name)), " ")
+	lag := strings.Join(strings.Fields(c.Run(t, "topic", "lag", m.name)), " ")
 	if want := "My_app-1.0 0 0 0 3 My_app-1.0 1 2 2 1 My_app-1.0 2 3 3 0"; !strings.Contains(lag, want) {
 		t.Errorf("dcctl topic lag shows %q, want %q in it", lag, want)
 	}
@@ -220,7 +220,7 @@ func usersKeepTheirGroups(t *testing.T, c *cluster) {
 	login := func(name string, uid int) *kgo.Client {
 		must(t, os.Mkdir(c.path("auth/users/"+name), 0o755))
 		must(t, os.WriteFile(c.path("auth/users/"+name+"/ctl"), fmt.Appendf(nil, "uid %d\n", uid), 0))
-		_, password, _ := strings.Cut(strings.TrimSpace(c.dcctl(t, "kafka", "key", name)), "KAFKA_PASSWORD=")
+		_, password, _ := strings.Cut(strings.TrimSpace(c.Run(t, "kafka", "key", name)), "KAFKA_PASSWORD=")
 		return c.client(t, kgo.SASL(plain.Auth{User: name, Pass: password}.AsMechanism()))
 	}
 	ada := newSpeaker(t, login("ada", 4101), "billing", "shared")

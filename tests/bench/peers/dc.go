@@ -2,9 +2,12 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"time"
@@ -233,4 +236,15 @@ func (r *remote) close() {
 		_ = c.under.Close()
 		c.Close()
 	}
+}
+
+// listen starts the listeners of a protocol without TLS, and returns their addresses in the order of the nodes.
+func (m *missing) listen(ctx context.Context, protocol string) (endpoints []string, stop func(), _ error) {
+	dcctl := func(args ...string) *exec.Cmd {
+		return exec.CommandContext(ctx, "dcctl", append([]string{"--mount", m.cluster.Mount(1), protocol}, args...)...)
+	}
+	text, err := dcctl("start", "--json", "--port", "0", "--no-tls", "--anonymous", "root").Output()
+	var status struct{ Endpoints []string }
+	err = errors.Join(err, json.Unmarshal(text, &status))
+	return status.Endpoints, func() { _ = dcctl("stop").Run() }, err // the cluster ends soon anyway
 }

@@ -21,6 +21,7 @@
 //     at the leader, ours also through a mount. Messages do not compress. Several at once are one call of ours, and as many asynchronous publishes of theirs. Our
 //     deliveries and acknowledgements are each on two disks before they count. The ratios are of our client.
 //   - kafka: the same loads through Kafka's protocol without TLS, by franz-go with idempotence, beside the mount.
+//   - etcd-protocol: put, get, lock and watch with etcd's client on both sides.
 //   - topics-floor: what batches and a lone message cost on this machine without any program (topics_floor.go).
 //   - databases: pgbench, SQLite and synced writes of 4 KiB on a member, a worker and GlusterFS, beside the disk.
 //   - files: /dc/data beside the disk, a null FUSE server whose answers the kernel keeps for a minute, GlusterFS with replica 3 and, if weed is in PATH,

@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 
@@ -19,18 +17,14 @@ func kafka(ctx context.Context, b *bench) error {
 		fmt.Println("kafka: left out, for want of root")
 		return nil
 	}
-	mount := b.stores[0].(*missing).cluster.Mount(1)
-	dcctl := func(args ...string) ([]byte, error) {
-		return exec.CommandContext(ctx, "dcctl", append([]string{"--mount", mount, "kafka"}, args...)...).Output()
-	}
-	defer dcctl("stop")
-	text, err := dcctl("start", "--json", "--port", "0", "--no-tls", "--anonymous", "root")
-	var status struct{ Endpoints []string }
-	if err := errors.Join(err, json.Unmarshal(text, &status)); err != nil {
+	ours := b.stores[0].(*missing)
+	seeds, stop, err := ours.listen(ctx, "kafka")
+	if err != nil {
 		return err
 	}
-	files := mountedTopic{dir: filepath.Join(mount, "topics")}
-	brokers := []broker{files, kafkaTopic{mountedTopic: files, seeds: status.Endpoints}}
+	defer stop()
+	files := mountedTopic{dir: filepath.Join(ours.cluster.Mount(1), "topics")}
+	brokers := []broker{files, kafkaTopic{mountedTopic: files, seeds: seeds}}
 	follow := func(ctx context.Context, c channel, got func(int) bool) error { return c.follow(ctx, got) }
 	const format = "%-44s %10s %10s %8s  %s\n"
 	fmt.Printf(format, "Kafka's protocol", "mount", "kafka", "ratio", "all rounds")

@@ -156,6 +156,7 @@ var sections = []section{
 	{"s3", objects},
 	{"topics", topics},
 	{"kafka", kafka},
+	{"etcd-protocol", etcdProtocol},
 	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
 	{"tables", tables},
