@@ -74,7 +74,7 @@ func Commands() []*Command {
 		endingWithin(cleanupGrace, imageCommands()...),
 		endingSoon(volumeCommands()), endingWithin(cleanupGrace, mapCommand()), s3Commands(),
 		composeCommands(),
-		ingressCommands(), slurmCommands(), kafkaCommands(),
+		ingressCommands(), slurmCommands(), kafkaCommands(), etcdCommands(),
 		endingWithin(printGrace, slices.Concat(procCommands(), logCommands(), metricsCommands())...),
 		traceCommands(), endingWithin(printGrace, debugCommands()...), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),

@@ -49,8 +49,11 @@ func (p protocol) run(arguments int, verb func(protocolCall, context.Context) er
 
 func (p protocol) flags(fs *flag.FlagSet) any {
 	o, ports := new(protocolOptions), account.Protocols[p.name]
-	usage := fmt.Sprintf("the `port` on each node (default %d, or %d with --no-tls); with 0 each picks a free one",
-		ports.TLS, ports.Plain)
+	port := strconv.Itoa(ports.TLS)
+	if ports.Plain != ports.TLS {
+		port += fmt.Sprintf(", or %d with --no-tls", ports.Plain)
+	}
+	usage := "the `port` on each node (default " + port + "); with 0 each picks a free one"
 	fs.Func("port", usage, func(word string) error {
 		port, err := strconv.ParseUint(word, 10, 16)
 		if o.Port, o.hasPort = int(port), true; err != nil {
@@ -58,8 +61,13 @@ func (p protocol) flags(fs *flag.FlagSet) any {
 		}
 		return nil
 	})
-	fs.BoolVar(&o.noTLS, "no-tls", false, "do not encrypt; passwords then cross the network in the clear")
-	fs.Func("anonymous", "let clients without a password act as this `user`", func(user string) error {
+	plain := "passwords then cross the network in the clear"
+	if account.UsesCertificates(p.name) {
+		plain = "clients then have no certificates, so it needs --anonymous"
+	}
+	fs.BoolVar(&o.noTLS, "no-tls", false, "do not encrypt; "+plain)
+	usage = "let clients without a " + account.CredentialOf(p.name) + " act as this `user`"
+	fs.Func("anonymous", usage, func(user string) error {
 		o.Anonymous = user
 		return policy.CheckName(user)
 	})
@@ -156,7 +164,8 @@ func (c protocolCall) print(s account.ProtocolStatus) (err error) {
 		err = t.print(c.Stdout, false)
 	}
 	if s.AnonymousProblem != "" {
-		fmt.Fprintf(c.Stderr, "warning: clients without a password are refused: %s\n", s.AnonymousProblem)
+		fmt.Fprintf(c.Stderr, "warning: clients without a %s are refused: %s\n", account.CredentialOf(c.name),
+			s.AnonymousProblem)
 	}
 	switch {
 	case err != nil:
@@ -169,12 +178,18 @@ func (c protocolCall) print(s account.ProtocolStatus) (err error) {
 	return nil
 }
 
-func (c protocolCall) printAuthority(context.Context) error {
+func (c protocolCall) authority() ([]byte, error) {
 	text, err := os.ReadFile(c.dir + "/ca.pem")
+	if err == nil && len(text) == 0 {
+		err = fmt.Errorf("there is no certificate yet; run `dcctl %s start`", c.name)
+	}
+	return text, err
+}
+
+func (c protocolCall) printAuthority(context.Context) error {
+	text, err := c.authority()
 	if err != nil {
 		return err
-	} else if len(text) == 0 {
-		return fmt.Errorf("there is no certificate yet; run `dcctl %s start`", c.name)
 	}
 	return c.printCertificate(text)
 }
@@ -219,7 +234,7 @@ func (c protocolCall) revoke(context.Context) error {
 		return t.cell(row, "key") != word && t.cell(row, "user") != word
 	})
 	if len(t.rows) == 0 {
-		return fmt.Errorf("%s is neither a key nor a user who has one; see `dcctl %s keys`", word, c.name)
+		return fmt.Errorf("%s is neither a key nor a user who has one; see `dcctl %s %s`", word, c.name, c.listVerb())
 	}
 	if err := c.tell("revoke", word); err != nil {
 		return err

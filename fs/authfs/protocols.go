@@ -58,7 +58,7 @@ func (f protocolFiles) dir() synth.Dir {
 			Commands: []synth.Command{
 				f.t.command(ctl, "start", account.ListenUsage),
 				f.t.command(ctl, "stop", ""),
-				f.t.command(ctl, "key", "USER SHA256"),
+				f.t.command(ctl, "key", "USER HASH"),
 				f.t.command(ctl, "revoke", "KEY|USER"),
 			},
 			Settings: f.settings, WholeLines: true,

@@ -52,7 +52,7 @@ func (c protocolChange) credential(user string) (*command.MetaCredential, error)
 func (c protocolChange) addPassword(user, hexHash string) error {
 	hash, err := hex.DecodeString(hexHash)
 	if err != nil || len(hash) != sha256.Size {
-		return invalid("expected the SHA-256 of the password, in hexadecimal digits")
+		return invalid("expected the hash of the %s, in 64 hexadecimal digits", account.CredentialOf(c.protocol))
 	}
 	made, err := c.credential(user)
 	if err != nil {
@@ -145,7 +145,7 @@ func findCredential(r storage.Reader, req *dcpb.AuthCallerRequest) (*command.Met
 	case !p.GetOn():
 		return nil, denied("the protocol %s is off", req.Protocol)
 	case req.Anonymous && p.Anonymous == nil:
-		return nil, denied("a user name and a password are needed")
+		return nil, denied("a user name and a %s are needed", account.CredentialOf(req.Protocol))
 	case req.Anonymous:
 		return p.Anonymous, nil
 	}
@@ -153,7 +153,7 @@ func findCredential(r storage.Reader, req *dcpb.AuthCallerRequest) (*command.Met
 	if found := findPassword(u, req.Protocol, req.Hash); found != nil {
 		return found, nil
 	}
-	return nil, denied("wrong user name or password")
+	return nil, denied("wrong user name or %s", account.CredentialOf(req.Protocol))
 }
 
 // resolveCredential gives the principal that c stands for now, or says why it stands for none. No kernel checks modes

@@ -87,6 +87,9 @@ func (c protocolChange) start(words []string, ports account.Ports) (*command.Met
 	if err != nil {
 		return nil, err
 	}
+	if account.UsesCertificates(c.protocol) && !listen.TLS && listen.Anonymous == "" {
+		return nil, invalid("without TLS no client can show a certificate; name an anonymous user")
+	}
 	p := protocolOf(c.auth, c.protocol)
 	if p == nil {
 		p = &command.MetaProtocol{Name: c.protocol}

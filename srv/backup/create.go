@@ -201,8 +201,8 @@ func (c *creation) setSecretKeys(keys []byte) error {
 		return nil
 	} else if !c.repo.Encrypted() {
 		c.warn("the values of /dc/auth/secrets cannot be restored from this backup, because it is not encrypted, and " +
-			"nor can the keys of the S3 endpoint or the certificate authority of the Kafka endpoint; to keep them, " +
-			"back up to a new destination with --encrypt-to")
+			"nor can the keys of the S3 endpoint or the certificate authorities of the Kafka and etcd endpoints; " +
+			"to keep them, back up to a new destination with --encrypt-to")
 		return nil
 	}
 	f, err := new(frameBuffers).encode(keys, c.recipients)

@@ -2,6 +2,7 @@ package account
 
 import (
 	"crypto/sha256"
+	"crypto/sha512"
 	"encoding/hex"
 	"fmt"
 	"net"
@@ -22,7 +23,18 @@ const ProtocolsDir = "protocols/"
 type Ports struct{ TLS, Plain int }
 
 // Protocols are the foreign protocols that dcd can listen for, by name.
-var Protocols = map[string]Ports{"kafka": {TLS: 9093, Plain: 9092}}
+var Protocols = map[string]Ports{"kafka": {TLS: 9093, Plain: 9092}, "etcd": {TLS: 2379, Plain: 2379}}
+
+// UsesCertificates tells whether the clients of a protocol log in with certificates instead of passwords.
+func UsesCertificates(protocol string) bool { return protocol == "etcd" }
+
+// CredentialOf is what messages call that with which the clients of a protocol log in.
+func CredentialOf(protocol string) string {
+	if UsesCertificates(protocol) {
+		return "certificate"
+	}
+	return "password"
+}
 
 // Listen says how the members listen for a protocol.
 type Listen struct {
@@ -158,6 +170,13 @@ func (l Listen) Equal(other Listen) bool { return slices.Equal(l.Words(), other.
 // PasswordHash is what the cluster stores of a password. A fast hash is enough, because passwords are random.
 func PasswordHash(password string) []byte {
 	sum := sha256.Sum256([]byte(password))
+	return sum[:]
+}
+
+// CertificateHash is what the cluster stores of a client's certificate, which is in DER. A certificate is public, so
+// the function differs from that of [PasswordHash]: nobody can find a password with this hash.
+func CertificateHash(certificate []byte) []byte {
+	sum := sha512.Sum512_256(certificate)
 	return sum[:]
 }
 

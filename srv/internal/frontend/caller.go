@@ -2,6 +2,7 @@ package frontend
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"hash/maphash"
 	"sync"
@@ -39,7 +40,7 @@ type Caller struct {
 	last       atomic.Pointer[verdict]
 }
 
-// A credential is a user and the hash of a password. Both are empty for anonymous clients.
+// A credential is a user and the hash of a password or certificate. Both are empty for anonymous clients.
 type credential struct{ user, hash string }
 
 // A verdict is an answer of the leader.
@@ -91,6 +92,21 @@ func (f *Frontend) caller(c credential) *Caller {
 // Password authenticates a user with the leader of meta, and audits the outcome. A refusal is of kind dc.Denied, comes
 // after a delay, and may be shown to the client.
 func (f *Frontend) Password(ctx context.Context, user, password string) (*Caller, error) {
+	return f.login(ctx, user, account.PasswordHash(password), nil)
+}
+
+// Certificate is [Frontend.Password] for a client that has proved in a TLS handshake that it has the key of c. The
+// common name is the user's. The issuer does not matter, because the hash of c must be registered for that user.
+func (f *Frontend) Certificate(ctx context.Context, c *x509.Certificate) (*Caller, error) {
+	var refusal error
+	if now := f.env.Now(); now.Before(c.NotBefore) || now.After(c.NotAfter) {
+		refusal = dc.Errorf(dc.Denied, "", "", "the certificate has expired, or is not valid yet")
+	}
+	return f.login(ctx, c.Subject.CommonName, account.CertificateHash(c.Raw), refusal)
+}
+
+// login asks the leader unless there is a refusal already.
+func (f *Frontend) login(ctx context.Context, user string, hash []byte, refusal error) (_ *Caller, err error) {
 	if policy.CheckName(user) != nil { // no user has it, and it may be a password or no UTF-8
 		user = "?"
 	}
@@ -100,8 +116,10 @@ func (f *Frontend) Password(ctx context.Context, user, password string) (*Caller
 	case <-ctx.Done():
 		return nil, dc.Errorf(dc.Unavailable, "", "", "too many logins with that user name are under way")
 	}
-	c := credential{user, string(account.PasswordHash(password))}
-	v, err := f.ask(ctx, c, dc.OpTimeout)
+	c, v := credential{user, string(hash)}, verdict{refusal: refusal}
+	if refusal == nil {
+		v, err = f.ask(ctx, c, dc.OpTimeout)
+	}
 	event := dc.AuditEvent{Who: v.principal, Act: "login " + user, Path: "auth/" + account.ProtocolsDir + f.name}
 	if v.refusal != nil {
 		event.Who = dc.Principal{Node: f.env.Node, UID: nobody, Via: &dc.Delegation{Anonymous: true}}

@@ -17,6 +17,11 @@ import (
 
 // A Frontend is one protocol on one node.
 type Frontend struct {
+	// NextProtos are the application protocols that TLS offers, the preferred one first.
+	NextProtos []string
+	// Prepare, unless it is nil, must succeed before the node listens.
+	Prepare func(context.Context) error
+
 	name string
 	env  *tree.Env
 	auth *authclient.Client
@@ -101,7 +106,12 @@ func (r *runner) apply(ctx context.Context, revision uint64) bool {
 		r.end()
 	}
 	if err == nil && settings.On && r.current == nil {
-		err = r.begin(ctx, settings, key)
+		if r.Prepare != nil {
+			err = r.Prepare(fetching)
+		}
+		if err == nil {
+			err = r.begin(ctx, settings, key)
+		}
 	}
 	state := &dcpb.ListenerState{Revision: settings.Revision}
 	if err != nil {

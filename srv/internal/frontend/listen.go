@@ -99,7 +99,11 @@ func (f *Frontend) tlsConfig(settings account.Protocol, key []byte) (_ *tls.Conf
 		return slices.Compact(slices.Sorted(slices.Values(all)))
 	}
 	_, err = c.get(nil)
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: c.get}, err
+	config := &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: c.get, NextProtos: f.NextProtos}
+	if account.UsesCertificates(f.name) {
+		config.ClientAuth = tls.RequestClientCert // Frontend.Certificate judges it
+	}
+	return config, err
 }
 
 // A certificate is the node's. Its key is only in memory.

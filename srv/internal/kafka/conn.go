@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"missingos/srv/dc"
+	"missingos/srv/internal/admit"
 )
 
 // A conn is a client's connection. One goroutine serves it.
@@ -32,7 +33,7 @@ type conn struct {
 	// release returns the present request's memory early, for a handler that will wait long and needs it no more.
 	release func()
 
-	memory, fetchMemory share // the caller's, for requests and for responses to Fetch
+	memory, fetchMemory admit.Share // the caller's, for requests and for responses to Fetch
 	coordinators        *coordinators
 }
 

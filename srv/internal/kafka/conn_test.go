@@ -180,14 +180,3 @@ func FuzzRequests(f *testing.F) {
 		<-w.done // without a panic
 	})
 }
-
-func TestOneUserCannotTakeAllMemory(t *testing.T) {
-	p := newPool(100)
-	first, second, third := p.shareOf(1), p.shareOf(2), p.shareOf(3)
-	if !first.TryAcquire(50) || p.shareOf(1).TryAcquire(1) || !second.TryAcquire(50) || third.TryAcquire(1) {
-		t.Fatal("want half for each of two users, and no more")
-	}
-	if first.Release(50); !third.TryAcquire(50) {
-		t.Error("a refusal has kept some of the user's share")
-	}
-}

@@ -37,7 +37,7 @@ func withPartitions(t *testing.T, test func(p *partitioned)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &partitioned{t: t, world: topictest.New(t)}
 		p.conn = &conn{Server: New(Config{Topics: p.world.Client(1), Now: func() time.Time { return time.Time{} }})}
-		p.fetchMemory = p.fetchPool.shareOf(0)
+		p.fetchMemory = p.fetchPool.ShareOf(0)
 		p.d, _ = p.cfg.Topics.Create(t.Context(), "t", 0o755)
 		p.set(func(s *client.TopicSettings) { s.Partitions = 16 })
 		test(p)

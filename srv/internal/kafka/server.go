@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"sync"
@@ -13,7 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
-	"missingos/srv/dc/retry"
+	"missingos/srv/internal/admit"
 )
 
 // Config is what a [Server] needs of its node.
@@ -49,7 +48,7 @@ type Server struct {
 	cfg  Config
 	apis map[kmsg.Key]api
 
-	requestPool, fetchPool *pool
+	requestPool, fetchPool *admit.Pool
 	decompressionMemory    *semaphore.Weighted
 }
 
@@ -57,13 +56,10 @@ type Server struct {
 func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, apis: apis(),
-		requestPool: newPool(dc.MaxKafkaRequestMemory), fetchPool: newPool(dc.MaxKafkaFetchMemory),
+		requestPool: admit.NewPool(dc.MaxKafkaRequestMemory), fetchPool: admit.NewPool(dc.MaxKafkaFetchMemory),
 		decompressionMemory: semaphore.NewWeighted(dc.MaxKafkaDecompressionMemory),
 	}
 }
-
-// acceptDelay is the pause after a failure to accept, as when the daemon has no descriptor left.
-const acceptDelay = 100 * time.Millisecond
 
 // Serve handles the connections of l until ctx ends. It closes l and them before it returns.
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
@@ -71,22 +67,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
-	running.Go(func() { <-ctx.Done(); _ = l.Close() })
 	coordinators := newCoordinators(ctx.Done(), &running)
-	slots := semaphore.NewWeighted(dc.MaxKafkaConnections)
-	for {
-		nc, err := l.Accept()
-		switch {
-		case errors.Is(err, net.ErrClosed), err != nil && !retry.Sleep(ctx, acceptDelay):
-			return
-		case err != nil:
-		case !slots.TryAcquire(1):
-			_ = nc.Close()
-		default:
-			running.Go(func() {
-				defer slots.Release(1)
-				s.serveConn(ctx, nc, coordinators)
-			})
-		}
-	}
+	admit.Connections(ctx, l, dc.MaxKafkaConnections, func(ctx context.Context, nc net.Conn) {
+		s.serveConn(ctx, nc, coordinators)
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"missingos/srv/data"
 	"missingos/srv/data/writeback"
 	"missingos/srv/debug/when"
+	"missingos/srv/internal/frontend"
 	"missingos/srv/logs"
 	logservice "missingos/srv/logs/service"
 	"missingos/srv/metrics"
@@ -67,6 +68,8 @@ type set struct {
 
 	writeback *writeback.Cache // data, as the mount uses it
 
+	frontends []*frontend.Frontend
+
 	registry *svc.Service // made by the jobs tree, on whose leader it runs
 	services *svc.Cache
 
@@ -96,6 +99,8 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.kvTree(),
 		b.topicsTree(),
 		b.kafkaTree(),
+		b.etcdTree(),
+		b.listenersTree(),
 		b.jobsTree(),
 		b.svcTree(),
 		b.procTree(),

@@ -3,7 +3,6 @@ package builtin
 import (
 	"context"
 
-	"missingos/srv/internal/frontend"
 	"missingos/srv/internal/kafka"
 	"missingos/srv/tree"
 )
@@ -11,14 +10,14 @@ import (
 // kafkaTree is the listener for Kafka's protocol. It has no directory, and uses the topics tree.
 func (b *set) kafkaTree() tree.Tree {
 	return tree.Tree{Name: "kafka", Open: func(env *tree.Env) (tree.Parts, error) {
-		front := frontend.New("kafka", env)
+		front := b.frontend("kafka", env)
 		server := kafka.New(kafka.Config{
 			Node: env.Node, Cluster: env.Cluster, Log: env.Log, Client: env.Client, Topics: b.topics,
 			Authorize: env.Authorize, Now: env.Now,
 			Login: func(ctx context.Context, user, password string) (kafka.Caller, error) {
-				return kafkaCaller(front.Password(ctx, user, password))
+				return principalOf(front.Password(ctx, user, password))
 			},
-			Anonymous: func(ctx context.Context) (kafka.Caller, error) { return kafkaCaller(front.Anonymous(ctx)) },
+			Anonymous: func(ctx context.Context) (kafka.Caller, error) { return principalOf(front.Anonymous(ctx)) },
 			Brokers: func(ctx context.Context) (brokers []kafka.Broker, _ error) {
 				endpoints, err := front.Endpoints(ctx)
 				for _, e := range endpoints {
@@ -27,17 +26,6 @@ func (b *set) kafkaTree() tree.Tree {
 				return brokers, err
 			},
 		})
-		service := frontend.NewService(env, front)
-		return tree.Parts{
-			Register: service.Register, Guard: service.Guard(),
-			Run: []tree.Loop{func(ctx context.Context) { front.Run(ctx, server.Serve) }},
-		}, nil
+		return tree.Parts{Run: []tree.Loop{func(ctx context.Context) { front.Run(ctx, server.Serve) }}}, nil
 	}}
-}
-
-func kafkaCaller(c *frontend.Caller, err error) (kafka.Caller, error) {
-	if err != nil {
-		return nil, err
-	}
-	return c.Principal, nil
 }
