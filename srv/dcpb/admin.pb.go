@@ -1689,7 +1689,7 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\trpc.proto\";\n" +
+	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xc6\x02\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
@@ -1948,7 +1948,7 @@ func file_admin_proto_init() {
 		return
 	}
 	file_data_service_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1627,7 +1627,7 @@ var File_auth_service_proto protoreflect.FileDescriptor
 
 const file_auth_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12auth_service.proto\x12\x05dc.v1\x1a\trpc.proto\"9\n" +
+	"\x12auth_service.proto\x12\x05dc.v1\x1a\fheader.proto\"9\n" +
 	"\x10AuthRulesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xfc\x01\n" +
 	"\tAuthRules\x12\x18\n" +
@@ -1867,7 +1867,7 @@ func file_auth_service_proto_init() {
 	if File_auth_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_auth_service_proto_msgTypes[5].OneofWrappers = []any{}
 	file_auth_service_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}

@@ -789,7 +789,7 @@ var File_cert_proto protoreflect.FileDescriptor
 const file_cert_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"cert.proto\x12\x05dc.v1\x1a\trpc.proto\"\x9c\x01\n" +
+	"cert.proto\x12\x05dc.v1\x1a\fheader.proto\"\x9c\x01\n" +
 	"\x0fCertSignRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x10\n" +
@@ -918,7 +918,7 @@ func file_cert_proto_init() {
 	if File_cert_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -166,7 +166,7 @@ var File_data_clone_proto protoreflect.FileDescriptor
 const file_data_clone_proto_rawDesc = "" +
 	"\n" +
 	"\x10data_clone.proto\x12\x05dc.v1\x1a\n" +
-	"data.proto\x1a\trpc.proto\"\x99\x01\n" +
+	"data.proto\x1a\fheader.proto\"\x99\x01\n" +
 	"\x14DataCloneTreeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x120\n" +
 	"\x04step\x18\x02 \x01(\v2\x1c.dc.command.v1.DataCloneTreeR\x04step\x12\x10\n" +
@@ -212,7 +212,7 @@ func file_data_clone_proto_init() {
 	if File_data_clone_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -8227,7 +8227,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\trpc.proto\"\xb0\x04\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\fheader.proto\"\xb0\x04\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -9394,7 +9394,7 @@ func file_data_service_proto_init() {
 	file_data_clone_proto_init()
 	file_data_watch_proto_init()
 	file_data_writeback_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_data_service_proto_msgTypes[31].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[52].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[58].OneofWrappers = []any{}

@@ -580,7 +580,7 @@ var File_data_snapshot_proto protoreflect.FileDescriptor
 
 const file_data_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x13data_snapshot.proto\x12\x05dc.v1\x1a\trpc.proto\"~\n" +
+	"\x13data_snapshot.proto\x12\x05dc.v1\x1a\fheader.proto\"~\n" +
 	"\fDataSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04root\x18\x02 \x01(\x04R\x04root\x12\x12\n" +
@@ -678,7 +678,7 @@ func file_data_snapshot_proto_init() {
 	if File_data_snapshot_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -273,7 +273,7 @@ var File_data_watch_proto protoreflect.FileDescriptor
 
 const file_data_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x10data_watch.proto\x12\x05dc.v1\x1a\trpc.proto\"\x9d\x01\n" +
+	"\x10data_watch.proto\x12\x05dc.v1\x1a\fheader.proto\"\x9d\x01\n" +
 	"\x12DataChangesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x10\n" +
@@ -330,7 +330,7 @@ func file_data_watch_proto_init() {
 	if File_data_watch_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

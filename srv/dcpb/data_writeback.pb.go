@@ -598,7 +598,7 @@ var File_data_writeback_proto protoreflect.FileDescriptor
 
 const file_data_writeback_proto_rawDesc = "" +
 	"\n" +
-	"\x14data_writeback.proto\x12\x05dc.v1\x1a\trpc.proto\"\xb7\x02\n" +
+	"\x14data_writeback.proto\x12\x05dc.v1\x1a\fheader.proto\"\xb7\x02\n" +
 	"\fDataSettings\x12!\n" +
 	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x02 \x01(\bH\x01R\bcompress\x88\x01\x01\x12\x1a\n" +
@@ -691,7 +691,7 @@ func file_data_writeback_proto_init() {
 	if File_data_writeback_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_data_writeback_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -312,7 +312,7 @@ var File_dropped_proto protoreflect.FileDescriptor
 const file_dropped_proto_rawDesc = "" +
 	"\n" +
 	"\rdropped.proto\x12\x05dc.v1\x1a\n" +
-	"meta.proto\x1a\trpc.proto\"s\n" +
+	"meta.proto\x1a\fheader.proto\"s\n" +
 	"\x13DroppedEnterRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\x06report\x18\x02 \x01(\v2\x1d.dc.command.v1.MetaEnterTrashR\x06report\"\x91\x01\n" +
@@ -384,7 +384,7 @@ func file_dropped_proto_init() {
 	if File_dropped_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1860,7 +1860,7 @@ var File_job_service_proto protoreflect.FileDescriptor
 
 const file_job_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\fvolume.proto\x1a\n" +
+	"\x11job_service.proto\x12\x05dc.v1\x1a\fheader.proto\x1a\fvolume.proto\x1a\n" +
 	"work.proto\";\n" +
 	"\x12LeasesBeginRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"*\n" +
@@ -2210,7 +2210,7 @@ func file_job_service_proto_init() {
 	if File_job_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_job_service_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

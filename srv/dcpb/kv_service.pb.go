@@ -3683,7 +3683,7 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\bkv.proto\x1a\x0ekv_index.proto\x1a\x16kv_index_service.proto\x1a\x0fkv_search.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\x0ekv_table.proto\x1a\x0ekv_index.proto\x1a\x16kv_index_service.proto\x1a\x0fkv_search.proto\x1a\fheader.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -4292,7 +4292,7 @@ func file_kv_service_proto_init() {
 	}
 	file_kv_index_service_proto_init()
 	file_kv_search_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_value_proto_init()
 	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[23].OneofWrappers = []any{}

@@ -139,7 +139,7 @@ var File_listener_proto protoreflect.FileDescriptor
 
 const file_listener_proto_rawDesc = "" +
 	"\n" +
-	"\x0elistener.proto\x12\x05dc.v1\x1a\trpc.proto\"T\n" +
+	"\x0elistener.proto\x12\x05dc.v1\x1a\fheader.proto\"T\n" +
 	"\x0fListenerRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"Y\n" +
@@ -184,7 +184,7 @@ func file_listener_proto_init() {
 	if File_listener_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

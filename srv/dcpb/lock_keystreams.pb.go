@@ -357,7 +357,7 @@ var File_lock_keystreams_proto protoreflect.FileDescriptor
 
 const file_lock_keystreams_proto_rawDesc = "" +
 	"\n" +
-	"\x15lock_keystreams.proto\x12\x05dc.v1\x1a\x0ekeyspace.proto\x1a\trpc.proto\"\xa2\x01\n" +
+	"\x15lock_keystreams.proto\x12\x05dc.v1\x1a\x0ekeyspace.proto\x1a\fheader.proto\"\xa2\x01\n" +
 	"\x10LockLeaseRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x0e\n" +
@@ -424,7 +424,7 @@ func file_lock_keystreams_proto_init() {
 	if File_lock_keystreams_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

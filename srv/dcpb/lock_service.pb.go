@@ -3606,7 +3606,7 @@ var File_lock_service_proto protoreflect.FileDescriptor
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\x0ekeyspace.proto\x1a\n" +
-	"lock.proto\x1a\x15lock_keystreams.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
+	"lock.proto\x1a\x15lock_keystreams.proto\x1a\fheader.proto\x1a\vvalue.proto\"\xae\x01\n" +
 	"\x12LockReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
@@ -4184,7 +4184,7 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_lock_keystreams_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_value_proto_init()
 	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}
 	file_lock_service_proto_msgTypes[21].OneofWrappers = []any{}

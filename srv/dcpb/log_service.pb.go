@@ -591,7 +591,7 @@ var File_log_service_proto protoreflect.FileDescriptor
 
 const file_log_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11log_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xdb\x03\n" +
+	"\x11log_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\xdb\x03\n" +
 	"\x0eLogReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x04what\x18\x02 \x01(\x0e2\x1a.dc.v1.LogReadRequest.WhatR\x04what\x12\x14\n" +
@@ -703,7 +703,7 @@ func file_log_service_proto_init() {
 	if File_log_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_log_service_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -3430,7 +3430,7 @@ var File_meta_service_proto protoreflect.FileDescriptor
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\n" +
-	"cert.proto\x1a\x0egreeting.proto\x1a\trpc.proto\x1a\rupgrade.proto\"\xe3\x01\n" +
+	"cert.proto\x1a\x0egreeting.proto\x1a\fheader.proto\x1a\rupgrade.proto\"\xe3\x01\n" +
 	"\fClockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
 	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
@@ -3962,7 +3962,7 @@ func file_meta_service_proto_init() {
 	file_admin_proto_init()
 	file_cert_proto_init()
 	file_greeting_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_upgrade_proto_init()
 	file_meta_service_proto_msgTypes[21].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[28].OneofWrappers = []any{}

@@ -614,7 +614,7 @@ var File_metrics_service_proto protoreflect.FileDescriptor
 
 const file_metrics_service_proto_rawDesc = "" +
 	"\n" +
-	"\x15metrics_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xcc\x01\n" +
+	"\x15metrics_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\xcc\x01\n" +
 	"\x15MetricsCurrentRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\x04part\x18\x02 \x01(\x0e2!.dc.v1.MetricsCurrentRequest.PartR\x04part\x12\x10\n" +
@@ -720,7 +720,7 @@ func file_metrics_service_proto_init() {
 	if File_metrics_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -866,7 +866,7 @@ var File_proc_service_proto protoreflect.FileDescriptor
 
 const file_proc_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12proc_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\x84\x03\n" +
+	"\x12proc_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\x84\x03\n" +
 	"\vProcProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x0e\n" +
@@ -1002,7 +1002,7 @@ func file_proc_service_proto_init() {
 	if File_proc_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_proc_service_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -170,7 +170,7 @@ var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x05dc.v1\x1a\trpc.proto\"\x9c\x01\n" +
+	"\vrelay.proto\x12\x05dc.v1\x1a\fheader.proto\"\x9c\x01\n" +
 	"\fRelayRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x18\n" +
@@ -223,7 +223,7 @@ func file_relay_proto_init() {
 	if File_relay_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -240,7 +240,7 @@ var File_stash_proto protoreflect.FileDescriptor
 
 const file_stash_proto_rawDesc = "" +
 	"\n" +
-	"\vstash.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\trpc.proto\"\xb5\x01\n" +
+	"\vstash.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\"\xb5\x01\n" +
 	"\fStashRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1e\n" +
 	"\x02op\x18\x02 \x01(\x0e2\x0e.dc.v1.StashOpR\x02op\x12\x12\n" +
@@ -307,7 +307,7 @@ func file_stash_proto_init() {
 		return
 	}
 	file_data_service_proto_init()
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -301,7 +301,7 @@ var File_svc_service_proto protoreflect.FileDescriptor
 
 const file_svc_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11svc_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\n" +
+	"\x11svc_service.proto\x12\x05dc.v1\x1a\fheader.proto\x1a\n" +
 	"work.proto\"N\n" +
 	"\x0fSvcWatchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
@@ -367,7 +367,7 @@ func file_svc_service_proto_init() {
 	if File_svc_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

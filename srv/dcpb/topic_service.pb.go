@@ -1952,7 +1952,7 @@ var File_topic_service_proto protoreflect.FileDescriptor
 
 const file_topic_service_proto_rawDesc = "" +
 	"\n" +
-	"\x13topic_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\vtopic.proto\"4\n" +
+	"\x13topic_service.proto\x12\x05dc.v1\x1a\fheader.proto\x1a\vtopic.proto\"4\n" +
 	"\bTopicRef\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"r\n" +
@@ -2259,7 +2259,7 @@ func file_topic_service_proto_init() {
 	if File_topic_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	file_topic_service_proto_msgTypes[8].OneofWrappers = []any{
 		(*TopicFetchRequest_Offset)(nil),
 		(*TopicFetchRequest_Byte)(nil),

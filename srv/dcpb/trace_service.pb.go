@@ -950,7 +950,7 @@ var File_trace_service_proto protoreflect.FileDescriptor
 
 const file_trace_service_proto_rawDesc = "" +
 	"\n" +
-	"\x13trace_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xa6\x01\n" +
+	"\x13trace_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\xa6\x01\n" +
 	"\vTraceFilter\x12\x12\n" +
 	"\x04jobs\x18\x01 \x03(\fR\x04jobs\x12\x12\n" +
 	"\x04uids\x18\x02 \x03(\rR\x04uids\x12\x10\n" +
@@ -1096,7 +1096,7 @@ func file_trace_service_proto_init() {
 	if File_trace_service_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

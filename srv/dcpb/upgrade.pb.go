@@ -492,7 +492,7 @@ var File_upgrade_proto protoreflect.FileDescriptor
 
 const file_upgrade_proto_rawDesc = "" +
 	"\n" +
-	"\rupgrade.proto\x12\x05dc.v1\x1a\trpc.proto\"8\n" +
+	"\rupgrade.proto\x12\x05dc.v1\x1a\fheader.proto\"8\n" +
 	"\x0fFinalizeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"k\n" +
 	"\rFinalizeReply\x12%\n" +
@@ -587,7 +587,7 @@ func file_upgrade_proto_init() {
 	if File_upgrade_proto != nil {
 		return
 	}
-	file_rpc_proto_init()
+	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -8,7 +8,7 @@ inputs:
       - storage/command/data_catalog.proto
       - storage/command/keylease.proto
       - storage/command/keyspace.proto
-      - storage/command/kv.proto
+      - storage/command/kv_table.proto
       - storage/command/kv_index.proto
       - storage/command/kv_text.proto
       - storage/command/lock.proto

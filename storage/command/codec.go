@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A Message is one of data.proto, kv.proto, lock.proto or the transport's raft.proto. These have generated encoders (buf.gen.yaml here) that give the same bytes as package proto does, in
+// A Message is one of data.proto, kv_table.proto, lock.proto or the transport's raft.proto. These have generated encoders (buf.gen.yaml here) that give the same bytes as package proto does, in
 // a third of its time; they do not check that strings are UTF-8.
 type Message interface {
 	proto.Message

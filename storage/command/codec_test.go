@@ -12,7 +12,7 @@ import (
 
 // Replicas of earlier versions store what package proto makes, and must come to the same state. This also fails if only one of the generators was run.
 func TestGeneratedEncodersAgreeWithProto(t *testing.T) {
-	for _, file := range []protoreflect.FileDescriptor{File_data_proto, File_kv_proto, File_lock_proto} {
+	for _, file := range []protoreflect.FileDescriptor{File_data_proto, File_kv_table_proto, File_lock_proto} {
 		for i := range file.Messages().Len() {
 			kind, _ := protoregistry.GlobalTypes.FindMessageByName(file.Messages().Get(i).FullName())
 			rapid.Check(t, func(t *rapid.T) {

@@ -1634,7 +1634,7 @@ var File_cut_proto protoreflect.FileDescriptor
 
 const file_cut_proto_rawDesc = "" +
 	"\n" +
-	"\tcut.proto\x12\tdc.cut.v1\x1a\trpc.proto\"\a\n" +
+	"\tcut.proto\x12\tdc.cut.v1\x1a\fheader.proto\"\a\n" +
 	"\x05Empty\"'\n" +
 	"\vTakeRequest\x12\x18\n" +
 	"\arelease\x18\x01 \x03(\x04R\arelease\"\xc5\x01\n" +

@@ -215,7 +215,7 @@ var File_freeze_proto protoreflect.FileDescriptor
 
 const file_freeze_proto_rawDesc = "" +
 	"\n" +
-	"\ffreeze.proto\x12\vdc.debug.v1\x1a\trpc.proto\"`\n" +
+	"\ffreeze.proto\x12\vdc.debug.v1\x1a\fheader.proto\"`\n" +
 	"\fStateRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x17\n" +

@@ -413,7 +413,7 @@ var File_doctor_proto protoreflect.FileDescriptor
 
 const file_doctor_proto_rawDesc = "" +
 	"\n" +
-	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\trpc.proto\"7\n" +
+	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\fheader.proto\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xce\x04\n" +
 	"\x05Facts\x12\x12\n" +

@@ -97,7 +97,7 @@ var File_session_service_proto protoreflect.FileDescriptor
 
 const file_session_service_proto_rawDesc = "" +
 	"\n" +
-	"\x15session_service.proto\x12\rdc.session.v1\x1a\trpc.proto\x1a\rsession.proto\x1a\n" +
+	"\x15session_service.proto\x12\rdc.session.v1\x1a\fheader.proto\x1a\rsession.proto\x1a\n" +
 	"work.proto\"\xba\x01\n" +
 	"\n" +
 	"RunRequest\x12%\n" +

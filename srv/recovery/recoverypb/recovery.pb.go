@@ -942,7 +942,7 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12auth_service.proto\x1a\x12meta_service.proto\x1a\trpc.proto\"c\n" +
+	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12auth_service.proto\x1a\x12meta_service.proto\x1a\fheader.proto\"c\n" +
 	"\x06Record\x12\x1c\n" +
 	"\tsurvivors\x18\x01 \x03(\x04R\tsurvivors\x12\x1b\n" +
 	"\tlast_node\x18\x02 \x01(\x04R\blastNode\x12\x1e\n" +

@@ -9,14 +9,13 @@
 package svcpb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	work "missingos/srv/dc/work"
 	dcpb "missingos/srv/dcpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -391,7 +390,7 @@ var File_registry_proto protoreflect.FileDescriptor
 
 const file_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x0eregistry.proto\x12\tdc.svc.v1\x1a\trpc.proto\x1a\n" +
+	"\x0eregistry.proto\x12\tdc.svc.v1\x1a\fheader.proto\x1a\n" +
 	"work.proto\"\x9c\x01\n" +
 	"\x0fAnnounceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12*\n" +
@@ -435,21 +434,18 @@ func file_registry_proto_rawDescGZIP() []byte {
 	return file_registry_proto_rawDescData
 }
 
-var (
-	file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
-	file_registry_proto_goTypes  = []any{
-		(*AnnounceRequest)(nil), // 0: dc.svc.v1.AnnounceRequest
-		(*Entry)(nil),           // 1: dc.svc.v1.Entry
-		(*AnnounceReply)(nil),   // 2: dc.svc.v1.AnnounceReply
-		(*Refusal)(nil),         // 3: dc.svc.v1.Refusal
-		(*FindRequest)(nil),     // 4: dc.svc.v1.FindRequest
-		(*FindReply)(nil),       // 5: dc.svc.v1.FindReply
-		(*dcpb.Header)(nil),     // 6: dc.v1.Header
-		(*dcpb.Principal)(nil),  // 7: dc.v1.Principal
-		(*work.Endpoint)(nil),   // 8: dc.work.v1.Endpoint
-	}
-)
-
+var file_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_registry_proto_goTypes = []any{
+	(*AnnounceRequest)(nil), // 0: dc.svc.v1.AnnounceRequest
+	(*Entry)(nil),           // 1: dc.svc.v1.Entry
+	(*AnnounceReply)(nil),   // 2: dc.svc.v1.AnnounceReply
+	(*Refusal)(nil),         // 3: dc.svc.v1.Refusal
+	(*FindRequest)(nil),     // 4: dc.svc.v1.FindRequest
+	(*FindReply)(nil),       // 5: dc.svc.v1.FindReply
+	(*dcpb.Header)(nil),     // 6: dc.v1.Header
+	(*dcpb.Principal)(nil),  // 7: dc.v1.Principal
+	(*work.Endpoint)(nil),   // 8: dc.work.v1.Endpoint
+}
 var file_registry_proto_depIdxs = []int32{
 	6, // 0: dc.svc.v1.AnnounceRequest.header:type_name -> dc.v1.Header
 	1, // 1: dc.svc.v1.AnnounceRequest.entries:type_name -> dc.svc.v1.Entry

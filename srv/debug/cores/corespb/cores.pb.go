@@ -433,7 +433,7 @@ var File_cores_proto protoreflect.FileDescriptor
 
 const file_cores_proto_rawDesc = "" +
 	"\n" +
-	"\vcores.proto\x12\vdc.cores.v1\x1a\trpc.proto\"h\n" +
+	"\vcores.proto\x12\vdc.cores.v1\x1a\fheader.proto\"h\n" +
 	"\vDumpRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x17\n" +

@@ -124,7 +124,7 @@ var File_stacks_proto protoreflect.FileDescriptor
 
 const file_stacks_proto_rawDesc = "" +
 	"\n" +
-	"\fstacks.proto\x12\fdc.stacks.v1\x1a\trpc.proto\"F\n" +
+	"\fstacks.proto\x12\fdc.stacks.v1\x1a\fheader.proto\"F\n" +
 	"\vReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\"#\n" +

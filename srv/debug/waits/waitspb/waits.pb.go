@@ -9,13 +9,12 @@
 package waitspb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	dcpb "missingos/srv/dcpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -719,7 +718,7 @@ var File_waits_proto protoreflect.FileDescriptor
 
 const file_waits_proto_rawDesc = "" +
 	"\n" +
-	"\vwaits.proto\x12\vdc.waits.v1\x1a\trpc.proto\"\xae\x01\n" +
+	"\vwaits.proto\x12\vdc.waits.v1\x1a\fheader.proto\"\xae\x01\n" +
 	"\rSampleRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12)\n" +
@@ -789,23 +788,20 @@ func file_waits_proto_rawDescGZIP() []byte {
 	return file_waits_proto_rawDescData
 }
 
-var (
-	file_waits_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
-	file_waits_proto_goTypes  = []any{
-		(*SampleRequest)(nil), // 0: dc.waits.v1.SampleRequest
-		(*SampleReply)(nil),   // 1: dc.waits.v1.SampleReply
-		(*Process)(nil),       // 2: dc.waits.v1.Process
-		(*Thread)(nil),        // 3: dc.waits.v1.Thread
-		(*LockID)(nil),        // 4: dc.waits.v1.LockID
-		(*Lock)(nil),          // 5: dc.waits.v1.Lock
-		(*Hold)(nil),          // 6: dc.waits.v1.Hold
-		(*Connection)(nil),    // 7: dc.waits.v1.Connection
-		(*Socket)(nil),        // 8: dc.waits.v1.Socket
-		(*Endpoint)(nil),      // 9: dc.waits.v1.Endpoint
-		(*dcpb.Header)(nil),   // 10: dc.v1.Header
-	}
-)
-
+var file_waits_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_waits_proto_goTypes = []any{
+	(*SampleRequest)(nil), // 0: dc.waits.v1.SampleRequest
+	(*SampleReply)(nil),   // 1: dc.waits.v1.SampleReply
+	(*Process)(nil),       // 2: dc.waits.v1.Process
+	(*Thread)(nil),        // 3: dc.waits.v1.Thread
+	(*LockID)(nil),        // 4: dc.waits.v1.LockID
+	(*Lock)(nil),          // 5: dc.waits.v1.Lock
+	(*Hold)(nil),          // 6: dc.waits.v1.Hold
+	(*Connection)(nil),    // 7: dc.waits.v1.Connection
+	(*Socket)(nil),        // 8: dc.waits.v1.Socket
+	(*Endpoint)(nil),      // 9: dc.waits.v1.Endpoint
+	(*dcpb.Header)(nil),   // 10: dc.v1.Header
+}
 var file_waits_proto_depIdxs = []int32{
 	10, // 0: dc.waits.v1.SampleRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.waits.v1.SampleRequest.locks:type_name -> dc.waits.v1.LockID

@@ -382,7 +382,7 @@ const file_when_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"when.proto\x12\n" +
-	"dc.when.v1\x1a\trpc.proto\"q\n" +
+	"dc.when.v1\x1a\fheader.proto\"q\n" +
 	"\n" +
 	"SetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +

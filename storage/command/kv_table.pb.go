@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12-devel
 // 	protoc        (unknown)
-// source: kv.proto
+// source: kv_table.proto
 
 // Commands of the kv groups (/dc/kv), their results and stored records.
 
@@ -62,11 +62,11 @@ func (x KVHow) String() string {
 }
 
 func (KVHow) Descriptor() protoreflect.EnumDescriptor {
-	return file_kv_proto_enumTypes[0].Descriptor()
+	return file_kv_table_proto_enumTypes[0].Descriptor()
 }
 
 func (KVHow) Type() protoreflect.EnumType {
-	return &file_kv_proto_enumTypes[0]
+	return &file_kv_table_proto_enumTypes[0]
 }
 
 func (x KVHow) Number() protoreflect.EnumNumber {
@@ -75,7 +75,7 @@ func (x KVHow) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVHow.Descriptor instead.
 func (KVHow) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{0}
+	return file_kv_table_proto_rawDescGZIP(), []int{0}
 }
 
 type KVMoveStep_Step int32
@@ -134,11 +134,11 @@ func (x KVMoveStep_Step) String() string {
 }
 
 func (KVMoveStep_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_kv_proto_enumTypes[1].Descriptor()
+	return file_kv_table_proto_enumTypes[1].Descriptor()
 }
 
 func (KVMoveStep_Step) Type() protoreflect.EnumType {
-	return &file_kv_proto_enumTypes[1]
+	return &file_kv_table_proto_enumTypes[1]
 }
 
 func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
@@ -147,7 +147,7 @@ func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVMoveStep_Step.Descriptor instead.
 func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30, 0}
+	return file_kv_table_proto_rawDescGZIP(), []int{30, 0}
 }
 
 type KVRange_State int32
@@ -195,11 +195,11 @@ func (x KVRange_State) String() string {
 }
 
 func (KVRange_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_kv_proto_enumTypes[2].Descriptor()
+	return file_kv_table_proto_enumTypes[2].Descriptor()
 }
 
 func (KVRange_State) Type() protoreflect.EnumType {
-	return &file_kv_proto_enumTypes[2]
+	return &file_kv_table_proto_enumTypes[2]
 }
 
 func (x KVRange_State) Number() protoreflect.EnumNumber {
@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{50, 0}
+	return file_kv_table_proto_rawDescGZIP(), []int{50, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -264,7 +264,7 @@ type KVCommand struct {
 
 func (x *KVCommand) Reset() {
 	*x = KVCommand{}
-	mi := &file_kv_proto_msgTypes[0]
+	mi := &file_kv_table_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -276,7 +276,7 @@ func (x *KVCommand) String() string {
 func (*KVCommand) ProtoMessage() {}
 
 func (x *KVCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[0]
+	mi := &file_kv_table_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -289,7 +289,7 @@ func (x *KVCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCommand.ProtoReflect.Descriptor instead.
 func (*KVCommand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{0}
+	return file_kv_table_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *KVCommand) GetVersion() uint32 {
@@ -875,7 +875,7 @@ type KVOwner struct {
 
 func (x *KVOwner) Reset() {
 	*x = KVOwner{}
-	mi := &file_kv_proto_msgTypes[1]
+	mi := &file_kv_table_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +887,7 @@ func (x *KVOwner) String() string {
 func (*KVOwner) ProtoMessage() {}
 
 func (x *KVOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[1]
+	mi := &file_kv_table_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +900,7 @@ func (x *KVOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVOwner.ProtoReflect.Descriptor instead.
 func (*KVOwner) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{1}
+	return file_kv_table_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *KVOwner) GetUid() uint32 {
@@ -940,7 +940,7 @@ type KVCaller struct {
 
 func (x *KVCaller) Reset() {
 	*x = KVCaller{}
-	mi := &file_kv_proto_msgTypes[2]
+	mi := &file_kv_table_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +952,7 @@ func (x *KVCaller) String() string {
 func (*KVCaller) ProtoMessage() {}
 
 func (x *KVCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[2]
+	mi := &file_kv_table_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +965,7 @@ func (x *KVCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCaller.ProtoReflect.Descriptor instead.
 func (*KVCaller) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{2}
+	return file_kv_table_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *KVCaller) GetUid() uint32 {
@@ -1034,7 +1034,7 @@ type KVPut struct {
 
 func (x *KVPut) Reset() {
 	*x = KVPut{}
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_table_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1046,7 @@ func (x *KVPut) String() string {
 func (*KVPut) ProtoMessage() {}
 
 func (x *KVPut) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_table_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1059,7 @@ func (x *KVPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPut.ProtoReflect.Descriptor instead.
 func (*KVPut) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{3}
+	return file_kv_table_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KVPut) GetTable() uint64 {
@@ -1179,7 +1179,7 @@ type KVPuts struct {
 
 func (x *KVPuts) Reset() {
 	*x = KVPuts{}
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_table_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1191,7 @@ func (x *KVPuts) String() string {
 func (*KVPuts) ProtoMessage() {}
 
 func (x *KVPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_table_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1204,7 @@ func (x *KVPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPuts.ProtoReflect.Descriptor instead.
 func (*KVPuts) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{4}
+	return file_kv_table_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KVPuts) GetTable() uint64 {
@@ -1242,7 +1242,7 @@ type KVRemove struct {
 
 func (x *KVRemove) Reset() {
 	*x = KVRemove{}
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_table_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +1254,7 @@ func (x *KVRemove) String() string {
 func (*KVRemove) ProtoMessage() {}
 
 func (x *KVRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_table_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +1267,7 @@ func (x *KVRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemove.ProtoReflect.Descriptor instead.
 func (*KVRemove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{5}
+	return file_kv_table_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KVRemove) GetTable() uint64 {
@@ -1324,7 +1324,7 @@ type KVRemoved struct {
 
 func (x *KVRemoved) Reset() {
 	*x = KVRemoved{}
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_table_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1336,7 @@ func (x *KVRemoved) String() string {
 func (*KVRemoved) ProtoMessage() {}
 
 func (x *KVRemoved) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_table_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1349,7 @@ func (x *KVRemoved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemoved.ProtoReflect.Descriptor instead.
 func (*KVRemoved) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{6}
+	return file_kv_table_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KVRemoved) GetRemover() uint64 {
@@ -1383,7 +1383,7 @@ type KVRemovedStep struct {
 
 func (x *KVRemovedStep) Reset() {
 	*x = KVRemovedStep{}
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_table_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1395,7 @@ func (x *KVRemovedStep) String() string {
 func (*KVRemovedStep) ProtoMessage() {}
 
 func (x *KVRemovedStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_table_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1408,7 @@ func (x *KVRemovedStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemovedStep.ProtoReflect.Descriptor instead.
 func (*KVRemovedStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{7}
+	return file_kv_table_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KVRemovedStep) GetTable() uint64 {
@@ -1430,7 +1430,7 @@ type KVMkdir struct {
 
 func (x *KVMkdir) Reset() {
 	*x = KVMkdir{}
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_table_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1442,7 @@ func (x *KVMkdir) String() string {
 func (*KVMkdir) ProtoMessage() {}
 
 func (x *KVMkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_table_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1455,7 @@ func (x *KVMkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdir.ProtoReflect.Descriptor instead.
 func (*KVMkdir) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{8}
+	return file_kv_table_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVMkdir) GetTable() uint64 {
@@ -1500,7 +1500,7 @@ type KVRename struct {
 
 func (x *KVRename) Reset() {
 	*x = KVRename{}
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_table_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +1512,7 @@ func (x *KVRename) String() string {
 func (*KVRename) ProtoMessage() {}
 
 func (x *KVRename) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_table_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +1525,7 @@ func (x *KVRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRename.ProtoReflect.Descriptor instead.
 func (*KVRename) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{9}
+	return file_kv_table_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KVRename) GetTable() uint64 {
@@ -1579,7 +1579,7 @@ type KVSetAttr struct {
 
 func (x *KVSetAttr) Reset() {
 	*x = KVSetAttr{}
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_table_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1591,7 @@ func (x *KVSetAttr) String() string {
 func (*KVSetAttr) ProtoMessage() {}
 
 func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_table_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1604,7 @@ func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttr.ProtoReflect.Descriptor instead.
 func (*KVSetAttr) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{10}
+	return file_kv_table_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KVSetAttr) GetTable() uint64 {
@@ -1685,7 +1685,7 @@ type KVSetTable struct {
 
 func (x *KVSetTable) Reset() {
 	*x = KVSetTable{}
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_table_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1697,7 @@ func (x *KVSetTable) String() string {
 func (*KVSetTable) ProtoMessage() {}
 
 func (x *KVSetTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_table_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1710,7 @@ func (x *KVSetTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTable.ProtoReflect.Descriptor instead.
 func (*KVSetTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{11}
+	return file_kv_table_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVSetTable) GetTable() uint64 {
@@ -1799,7 +1799,7 @@ type KVExpire struct {
 
 func (x *KVExpire) Reset() {
 	*x = KVExpire{}
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_table_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1811,7 +1811,7 @@ func (x *KVExpire) String() string {
 func (*KVExpire) ProtoMessage() {}
 
 func (x *KVExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_table_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1824,7 +1824,7 @@ func (x *KVExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVExpire.ProtoReflect.Descriptor instead.
 func (*KVExpire) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{12}
+	return file_kv_table_proto_rawDescGZIP(), []int{12}
 }
 
 type KVCondition struct {
@@ -1840,7 +1840,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_table_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1852,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_table_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1865,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{13}
+	return file_kv_table_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1920,7 +1920,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_table_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1932,7 +1932,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_table_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1945,7 +1945,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{14}
+	return file_kv_table_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -2057,7 +2057,7 @@ type KVTxn struct {
 
 func (x *KVTxn) Reset() {
 	*x = KVTxn{}
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_table_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2069,7 @@ func (x *KVTxn) String() string {
 func (*KVTxn) ProtoMessage() {}
 
 func (x *KVTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_table_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2082,7 @@ func (x *KVTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxn.ProtoReflect.Descriptor instead.
 func (*KVTxn) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{15}
+	return file_kv_table_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVTxn) GetTable() uint64 {
@@ -2147,7 +2147,7 @@ type KVTxns struct {
 
 func (x *KVTxns) Reset() {
 	*x = KVTxns{}
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_table_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2159,7 @@ func (x *KVTxns) String() string {
 func (*KVTxns) ProtoMessage() {}
 
 func (x *KVTxns) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_table_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2172,7 @@ func (x *KVTxns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxns.ProtoReflect.Descriptor instead.
 func (*KVTxns) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{16}
+	return file_kv_table_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVTxns) GetTable() uint64 {
@@ -2216,7 +2216,7 @@ type KVRead struct {
 
 func (x *KVRead) Reset() {
 	*x = KVRead{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_table_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2228,7 @@ func (x *KVRead) String() string {
 func (*KVRead) ProtoMessage() {}
 
 func (x *KVRead) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_table_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2241,7 @@ func (x *KVRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRead.ProtoReflect.Descriptor instead.
 func (*KVRead) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_table_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVRead) GetKey() []byte {
@@ -2282,7 +2282,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_table_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2294,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_table_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2307,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_table_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -2338,7 +2338,7 @@ type KVLoad struct {
 
 func (x *KVLoad) Reset() {
 	*x = KVLoad{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_table_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2350,7 +2350,7 @@ func (x *KVLoad) String() string {
 func (*KVLoad) ProtoMessage() {}
 
 func (x *KVLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_table_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2363,7 +2363,7 @@ func (x *KVLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoad.ProtoReflect.Descriptor instead.
 func (*KVLoad) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_table_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVLoad) GetTable() uint64 {
@@ -2413,7 +2413,7 @@ type KVDrop struct {
 
 func (x *KVDrop) Reset() {
 	*x = KVDrop{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_table_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2425,7 @@ func (x *KVDrop) String() string {
 func (*KVDrop) ProtoMessage() {}
 
 func (x *KVDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_table_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2438,7 @@ func (x *KVDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDrop.ProtoReflect.Descriptor instead.
 func (*KVDrop) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_table_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVDrop) GetTable() uint64 {
@@ -2472,7 +2472,7 @@ type KVSweep struct {
 
 func (x *KVSweep) Reset() {
 	*x = KVSweep{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_table_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +2484,7 @@ func (x *KVSweep) String() string {
 func (*KVSweep) ProtoMessage() {}
 
 func (x *KVSweep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_table_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +2497,7 @@ func (x *KVSweep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSweep.ProtoReflect.Descriptor instead.
 func (*KVSweep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_table_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVSweep) GetTable() uint64 {
@@ -2521,7 +2521,7 @@ type KVSplit struct {
 
 func (x *KVSplit) Reset() {
 	*x = KVSplit{}
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_table_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2533,7 @@ func (x *KVSplit) String() string {
 func (*KVSplit) ProtoMessage() {}
 
 func (x *KVSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_table_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2546,7 @@ func (x *KVSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplit.ProtoReflect.Descriptor instead.
 func (*KVSplit) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{22}
+	return file_kv_table_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVSplit) GetTable() uint64 {
@@ -2596,7 +2596,7 @@ type KVMerge struct {
 
 func (x *KVMerge) Reset() {
 	*x = KVMerge{}
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_table_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2608,7 @@ func (x *KVMerge) String() string {
 func (*KVMerge) ProtoMessage() {}
 
 func (x *KVMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_table_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2621,7 @@ func (x *KVMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
 func (*KVMerge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{23}
+	return file_kv_table_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVMerge) GetTable() uint64 {
@@ -2655,7 +2655,7 @@ type KVAdvance struct {
 
 func (x *KVAdvance) Reset() {
 	*x = KVAdvance{}
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_table_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2667,7 @@ func (x *KVAdvance) String() string {
 func (*KVAdvance) ProtoMessage() {}
 
 func (x *KVAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_table_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2680,7 @@ func (x *KVAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAdvance.ProtoReflect.Descriptor instead.
 func (*KVAdvance) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24}
+	return file_kv_table_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVAdvance) GetRevision() uint64 {
@@ -2700,7 +2700,7 @@ type KVHolders struct {
 
 func (x *KVHolders) Reset() {
 	*x = KVHolders{}
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_table_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2712,7 +2712,7 @@ func (x *KVHolders) String() string {
 func (*KVHolders) ProtoMessage() {}
 
 func (x *KVHolders) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_table_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2725,7 +2725,7 @@ func (x *KVHolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVHolders.ProtoReflect.Descriptor instead.
 func (*KVHolders) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25}
+	return file_kv_table_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVHolders) GetNodes() []uint64 {
@@ -2746,7 +2746,7 @@ type KVJoin struct {
 
 func (x *KVJoin) Reset() {
 	*x = KVJoin{}
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_table_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2758,7 @@ func (x *KVJoin) String() string {
 func (*KVJoin) ProtoMessage() {}
 
 func (x *KVJoin) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_table_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2771,7 @@ func (x *KVJoin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
 func (*KVJoin) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{26}
+	return file_kv_table_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVJoin) GetTable() uint64 {
@@ -2805,7 +2805,7 @@ type KVTell struct {
 
 func (x *KVTell) Reset() {
 	*x = KVTell{}
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_table_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2817,7 @@ func (x *KVTell) String() string {
 func (*KVTell) ProtoMessage() {}
 
 func (x *KVTell) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_table_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2830,7 @@ func (x *KVTell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
 func (*KVTell) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27}
+	return file_kv_table_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVTell) GetTable() uint64 {
@@ -2900,7 +2900,7 @@ type KVTold struct {
 
 func (x *KVTold) Reset() {
 	*x = KVTold{}
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_table_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +2912,7 @@ func (x *KVTold) String() string {
 func (*KVTold) ProtoMessage() {}
 
 func (x *KVTold) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_table_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +2925,7 @@ func (x *KVTold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
 func (*KVTold) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28}
+	return file_kv_table_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVTold) GetTable() uint64 {
@@ -2961,7 +2961,7 @@ type KVMove struct {
 
 func (x *KVMove) Reset() {
 	*x = KVMove{}
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_table_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +2973,7 @@ func (x *KVMove) String() string {
 func (*KVMove) ProtoMessage() {}
 
 func (x *KVMove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_table_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +2986,7 @@ func (x *KVMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
 func (*KVMove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{29}
+	return file_kv_table_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVMove) GetId() uint64 {
@@ -3073,7 +3073,7 @@ type KVMoveStep struct {
 
 func (x *KVMoveStep) Reset() {
 	*x = KVMoveStep{}
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_table_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3085,7 @@ func (x *KVMoveStep) String() string {
 func (*KVMoveStep) ProtoMessage() {}
 
 func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_table_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3098,7 @@ func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
 func (*KVMoveStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30}
+	return file_kv_table_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVMoveStep) GetStep() KVMoveStep_Step {
@@ -3149,7 +3149,7 @@ type KVRecord struct {
 
 func (x *KVRecord) Reset() {
 	*x = KVRecord{}
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_table_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3161,7 @@ func (x *KVRecord) String() string {
 func (*KVRecord) ProtoMessage() {}
 
 func (x *KVRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_table_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3174,7 @@ func (x *KVRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
 func (*KVRecord) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{31}
+	return file_kv_table_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVRecord) GetKey() []byte {
@@ -3216,7 +3216,7 @@ type KVFence struct {
 
 func (x *KVFence) Reset() {
 	*x = KVFence{}
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_table_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3228,7 @@ func (x *KVFence) String() string {
 func (*KVFence) ProtoMessage() {}
 
 func (x *KVFence) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_table_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3241,7 @@ func (x *KVFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
 func (*KVFence) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{32}
+	return file_kv_table_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVFence) GetLock() []byte {
@@ -3269,7 +3269,7 @@ type KVPurge struct {
 
 func (x *KVPurge) Reset() {
 	*x = KVPurge{}
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_table_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3281,7 @@ func (x *KVPurge) String() string {
 func (*KVPurge) ProtoMessage() {}
 
 func (x *KVPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_table_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3294,7 @@ func (x *KVPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
 func (*KVPurge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{33}
+	return file_kv_table_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVPurge) GetTable() uint64 {
@@ -3324,7 +3324,7 @@ type KVLend struct {
 
 func (x *KVLend) Reset() {
 	*x = KVLend{}
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_table_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3336,7 @@ func (x *KVLend) String() string {
 func (*KVLend) ProtoMessage() {}
 
 func (x *KVLend) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_table_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3349,7 @@ func (x *KVLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
 func (*KVLend) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{34}
+	return file_kv_table_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVLend) GetRename() *KVRename {
@@ -3394,7 +3394,7 @@ type KVLand struct {
 
 func (x *KVLand) Reset() {
 	*x = KVLand{}
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_table_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3406,7 @@ func (x *KVLand) String() string {
 func (*KVLand) ProtoMessage() {}
 
 func (x *KVLand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_table_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3419,7 @@ func (x *KVLand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
 func (*KVLand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35}
+	return file_kv_table_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVLand) GetIntent() *KVLend {
@@ -3470,7 +3470,7 @@ type KVReceipt struct {
 
 func (x *KVReceipt) Reset() {
 	*x = KVReceipt{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_table_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3482,7 +3482,7 @@ func (x *KVReceipt) String() string {
 func (*KVReceipt) ProtoMessage() {}
 
 func (x *KVReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_table_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3495,7 +3495,7 @@ func (x *KVReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
 func (*KVReceipt) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_table_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVReceipt) GetMadeMs() int64 {
@@ -3537,7 +3537,7 @@ type KVSettle struct {
 
 func (x *KVSettle) Reset() {
 	*x = KVSettle{}
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_table_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3549,7 @@ func (x *KVSettle) String() string {
 func (*KVSettle) ProtoMessage() {}
 
 func (x *KVSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_table_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3562,7 @@ func (x *KVSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
 func (*KVSettle) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{37}
+	return file_kv_table_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVSettle) GetId() uint64 {
@@ -3597,7 +3597,7 @@ type KVPart struct {
 
 func (x *KVPart) Reset() {
 	*x = KVPart{}
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_table_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3609,7 +3609,7 @@ func (x *KVPart) String() string {
 func (*KVPart) ProtoMessage() {}
 
 func (x *KVPart) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_table_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3622,7 +3622,7 @@ func (x *KVPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPart.ProtoReflect.Descriptor instead.
 func (*KVPart) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{38}
+	return file_kv_table_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVPart) GetGroup() uint64 {
@@ -3692,7 +3692,7 @@ type KVVote struct {
 
 func (x *KVVote) Reset() {
 	*x = KVVote{}
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_table_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3704,7 +3704,7 @@ func (x *KVVote) String() string {
 func (*KVVote) ProtoMessage() {}
 
 func (x *KVVote) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_table_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3717,7 +3717,7 @@ func (x *KVVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVVote.ProtoReflect.Descriptor instead.
 func (*KVVote) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{39}
+	return file_kv_table_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVVote) GetThen() *KVResult {
@@ -3749,7 +3749,7 @@ type KVPrepare struct {
 
 func (x *KVPrepare) Reset() {
 	*x = KVPrepare{}
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_table_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +3761,7 @@ func (x *KVPrepare) String() string {
 func (*KVPrepare) ProtoMessage() {}
 
 func (x *KVPrepare) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[40]
+	mi := &file_kv_table_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +3774,7 @@ func (x *KVPrepare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPrepare.ProtoReflect.Descriptor instead.
 func (*KVPrepare) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{40}
+	return file_kv_table_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVPrepare) GetId() []byte {
@@ -3833,7 +3833,7 @@ type KVIntent struct {
 
 func (x *KVIntent) Reset() {
 	*x = KVIntent{}
-	mi := &file_kv_proto_msgTypes[41]
+	mi := &file_kv_table_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +3845,7 @@ func (x *KVIntent) String() string {
 func (*KVIntent) ProtoMessage() {}
 
 func (x *KVIntent) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[41]
+	mi := &file_kv_table_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +3858,7 @@ func (x *KVIntent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVIntent.ProtoReflect.Descriptor instead.
 func (*KVIntent) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{41}
+	return file_kv_table_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KVIntent) GetId() []byte {
@@ -3906,7 +3906,7 @@ type KVIntents struct {
 
 func (x *KVIntents) Reset() {
 	*x = KVIntents{}
-	mi := &file_kv_proto_msgTypes[42]
+	mi := &file_kv_table_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +3918,7 @@ func (x *KVIntents) String() string {
 func (*KVIntents) ProtoMessage() {}
 
 func (x *KVIntents) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[42]
+	mi := &file_kv_table_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +3931,7 @@ func (x *KVIntents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVIntents.ProtoReflect.Descriptor instead.
 func (*KVIntents) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{42}
+	return file_kv_table_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KVIntents) GetIntents() []*KVIntent {
@@ -3957,7 +3957,7 @@ type KVDecide struct {
 
 func (x *KVDecide) Reset() {
 	*x = KVDecide{}
-	mi := &file_kv_proto_msgTypes[43]
+	mi := &file_kv_table_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3969,7 +3969,7 @@ func (x *KVDecide) String() string {
 func (*KVDecide) ProtoMessage() {}
 
 func (x *KVDecide) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[43]
+	mi := &file_kv_table_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3982,7 +3982,7 @@ func (x *KVDecide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDecide.ProtoReflect.Descriptor instead.
 func (*KVDecide) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{43}
+	return file_kv_table_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KVDecide) GetId() []byte {
@@ -4040,7 +4040,7 @@ type KVOutcome struct {
 
 func (x *KVOutcome) Reset() {
 	*x = KVOutcome{}
-	mi := &file_kv_proto_msgTypes[44]
+	mi := &file_kv_table_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4052,7 @@ func (x *KVOutcome) String() string {
 func (*KVOutcome) ProtoMessage() {}
 
 func (x *KVOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[44]
+	mi := &file_kv_table_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4065,7 @@ func (x *KVOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVOutcome.ProtoReflect.Descriptor instead.
 func (*KVOutcome) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{44}
+	return file_kv_table_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KVOutcome) GetId() []byte {
@@ -4106,7 +4106,7 @@ type KVFinish struct {
 
 func (x *KVFinish) Reset() {
 	*x = KVFinish{}
-	mi := &file_kv_proto_msgTypes[45]
+	mi := &file_kv_table_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4118,7 @@ func (x *KVFinish) String() string {
 func (*KVFinish) ProtoMessage() {}
 
 func (x *KVFinish) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[45]
+	mi := &file_kv_table_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4131,7 @@ func (x *KVFinish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFinish.ProtoReflect.Descriptor instead.
 func (*KVFinish) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{45}
+	return file_kv_table_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KVFinish) GetOutcomes() []*KVOutcome {
@@ -4152,7 +4152,7 @@ type KVResolve struct {
 
 func (x *KVResolve) Reset() {
 	*x = KVResolve{}
-	mi := &file_kv_proto_msgTypes[46]
+	mi := &file_kv_table_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4164,7 @@ func (x *KVResolve) String() string {
 func (*KVResolve) ProtoMessage() {}
 
 func (x *KVResolve) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[46]
+	mi := &file_kv_table_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4177,7 @@ func (x *KVResolve) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResolve.ProtoReflect.Descriptor instead.
 func (*KVResolve) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{46}
+	return file_kv_table_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KVResolve) GetIds() [][]byte {
@@ -4218,7 +4218,7 @@ type KVResult struct {
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[47]
+	mi := &file_kv_table_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4230,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[47]
+	mi := &file_kv_table_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4243,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{47}
+	return file_kv_table_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -4383,7 +4383,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[48]
+	mi := &file_kv_table_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4395,7 +4395,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[48]
+	mi := &file_kv_table_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4408,7 +4408,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{48}
+	return file_kv_table_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -4558,7 +4558,7 @@ type KVTable struct {
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[49]
+	mi := &file_kv_table_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4570,7 +4570,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[49]
+	mi := &file_kv_table_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4583,7 +4583,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{49}
+	return file_kv_table_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -4888,7 +4888,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[50]
+	mi := &file_kv_table_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4900,7 +4900,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[50]
+	mi := &file_kv_table_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4913,7 +4913,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{50}
+	return file_kv_table_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -5021,7 +5021,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[51]
+	mi := &file_kv_table_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5033,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[51]
+	mi := &file_kv_table_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5046,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{51}
+	return file_kv_table_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -5084,11 +5084,11 @@ func (x *KVState) GetSettled() uint64 {
 	return 0
 }
 
-var File_kv_proto protoreflect.FileDescriptor
+var File_kv_table_proto protoreflect.FileDescriptor
 
-const file_kv_proto_rawDesc = "" +
+const file_kv_table_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xc7\x0f\n" +
+	"\x0ekv_table.proto\x12\rdc.command.v1\x1a\fcommon.proto\x1a\x0ekv_index.proto\x1a\rkv_text.proto\"\xc7\x0f\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -5555,20 +5555,20 @@ const file_kv_proto_rawDesc = "" +
 	"\fKV_HOW_TOUCH\x10\x04B\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
-	file_kv_proto_rawDescOnce sync.Once
-	file_kv_proto_rawDescData []byte
+	file_kv_table_proto_rawDescOnce sync.Once
+	file_kv_table_proto_rawDescData []byte
 )
 
-func file_kv_proto_rawDescGZIP() []byte {
-	file_kv_proto_rawDescOnce.Do(func() {
-		file_kv_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)))
+func file_kv_table_proto_rawDescGZIP() []byte {
+	file_kv_table_proto_rawDescOnce.Do(func() {
+		file_kv_table_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_kv_table_proto_rawDesc), len(file_kv_table_proto_rawDesc)))
 	})
-	return file_kv_proto_rawDescData
+	return file_kv_table_proto_rawDescData
 }
 
-var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
-var file_kv_proto_goTypes = []any{
+var file_kv_table_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_kv_table_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_kv_table_proto_goTypes = []any{
 	(KVHow)(0),            // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0),  // 1: dc.command.v1.KVMoveStep.Step
 	(KVRange_State)(0),    // 2: dc.command.v1.KVRange.State
@@ -5636,7 +5636,7 @@ var file_kv_proto_goTypes = []any{
 	(*KVIndex)(nil),       // 64: dc.command.v1.KVIndex
 	(*KVKeptValues)(nil),  // 65: dc.command.v1.KVKeptValues
 }
-var file_kv_proto_depIdxs = []int32{
+var file_kv_table_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
 	8,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
 	11, // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
@@ -5743,15 +5743,15 @@ var file_kv_proto_depIdxs = []int32{
 	0,  // [0:99] is the sub-list for field type_name
 }
 
-func init() { file_kv_proto_init() }
-func file_kv_proto_init() {
-	if File_kv_proto != nil {
+func init() { file_kv_table_proto_init() }
+func file_kv_table_proto_init() {
+	if File_kv_table_proto != nil {
 		return
 	}
 	file_common_proto_init()
 	file_kv_index_proto_init()
 	file_kv_text_proto_init()
-	file_kv_proto_msgTypes[0].OneofWrappers = []any{
+	file_kv_table_proto_msgTypes[0].OneofWrappers = []any{
 		(*KVCommand_Put)(nil),
 		(*KVCommand_Remove)(nil),
 		(*KVCommand_Mkdir)(nil),
@@ -5787,10 +5787,10 @@ func file_kv_proto_init() {
 		(*KVCommand_EndTrash)(nil),
 		(*KVCommand_RemovedStep)(nil),
 	}
-	file_kv_proto_msgTypes[10].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[11].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[13].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[14].OneofWrappers = []any{
+	file_kv_table_proto_msgTypes[10].OneofWrappers = []any{}
+	file_kv_table_proto_msgTypes[11].OneofWrappers = []any{}
+	file_kv_table_proto_msgTypes[13].OneofWrappers = []any{}
+	file_kv_table_proto_msgTypes[14].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
@@ -5801,18 +5801,18 @@ func file_kv_proto_init() {
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_table_proto_rawDesc), len(file_kv_table_proto_rawDesc)),
 			NumEnums:      3,
 			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_kv_proto_goTypes,
-		DependencyIndexes: file_kv_proto_depIdxs,
-		EnumInfos:         file_kv_proto_enumTypes,
-		MessageInfos:      file_kv_proto_msgTypes,
+		GoTypes:           file_kv_table_proto_goTypes,
+		DependencyIndexes: file_kv_table_proto_depIdxs,
+		EnumInfos:         file_kv_table_proto_enumTypes,
+		MessageInfos:      file_kv_table_proto_msgTypes,
 	}.Build()
-	File_kv_proto = out.File
-	file_kv_proto_goTypes = nil
-	file_kv_proto_depIdxs = nil
+	File_kv_table_proto = out.File
+	file_kv_table_proto_goTypes = nil
+	file_kv_table_proto_depIdxs = nil
 }
