@@ -94,10 +94,5 @@ func (v content) HoldReaders(ctx context.Context, r *client.Replacement, end boo
 }
 
 func (v content) CheckSize(size int64) error {
-	if size <= dc.MaxLockBytes {
-		return nil
-	}
-	return dc.Errorf(dc.TooLarge, "lock.put", v.h.path,
-		"%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
-		size, dc.MaxLockBytes/dc.KiB)
+	return dc.CheckLockSize("lock.put", v.h.path, size, v.h.key)
 }

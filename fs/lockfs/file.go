@@ -90,7 +90,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 		}
 		return nil, err
 	}
-	h.created, h.sight = got.Created, &f.sight
+	h.created, h.key, h.sight = got.Created, got.Key, &f.sight
 	h.Handle = f.shared.values.Open(ctx, f.Key(), content{h}, flags, versionOf(got))
 	return h, nil
 }
@@ -114,7 +114,7 @@ func (d *dir) createFile(
 			if err != nil && h.keep != nil {
 				h.keep.Abandon()
 			}
-			h.created = f.Created
+			h.created, h.key = f.Created, f.Key
 			return versionOf(f), f.Version == f.Created && f.Size == 0, err
 		})
 	if err != nil {
@@ -135,7 +135,7 @@ func (f *file) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
 		return err
 	}
 	v := content{newHandle(f.store, f.path)}
-	v.h.created = got.Created
+	v.h.created, v.h.key = got.Created, got.Key
 	if err := v.CheckSize(size); err != nil {
 		return err
 	}

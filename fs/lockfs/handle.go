@@ -18,6 +18,7 @@ type handle struct {
 	store   Store
 	path    string
 	created dc.Revision       // of the file that was opened
+	key     bool              // it is in a key space
 	keep    *client.LockLease // of an ephemeral file; nil otherwise
 	sight   *sight            // of the file's node
 	turn    chan struct{}     // holds a token while no lock call is under way

@@ -29,6 +29,7 @@ type claimer interface {
 type savedHandle struct {
 	LockPath []byte
 	Created  dc.Revision
+	Key      bool `json:",omitempty"`
 	Attr     valuefile.SavedAttr
 	Value    valuefile.Saved
 
@@ -45,7 +46,7 @@ func (h *handle) Suspend(ctx context.Context) (json.RawMessage, error) {
 	}
 	saved := savedHandle{
 		LockPath: []byte(h.path), Created: h.created, Value: h.Handle.Save(ctx), Dead: synth.SaveError(h.usable()),
-		Leases: map[uint64]client.SavedLockLease{}, Last: h.last,
+		Leases: map[uint64]client.SavedLockLease{}, Last: h.last, Key: h.key,
 	}
 	if f := cmp.Or(h.sight.found.Load(), h.sight.last.Load()); f != nil {
 		saved.Attr = valuefile.SavedAttr{Perm: permOf(*f), Size: f.Size, ModTime: f.ModTime}
@@ -77,6 +78,7 @@ func (f *file) resume(ctx context.Context, saved savedHandle) *handle {
 	}
 	h := newHandle(f.store, f.path)
 	h.created, h.sight, h.last, h.dead = saved.Created, &f.sight, saved.Last, saved.Dead.Restore()
+	h.key = saved.Key
 	if saved.Keep != nil {
 		h.keep = f.store.(claimer).Claim(*saved.Keep)
 	}

@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"fmt"
 
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/storage/command"
 )
 
@@ -15,11 +17,15 @@ import (
 type KeySpace struct {
 	lock *Lock
 	dir  string
+
+	reads, writes convoys[*command.KeyCall, command.KeyOutcome]
 }
 
 // KeySpace returns the key space at dir, a path relative to /dc/lock. It sends nothing yet.
 func (l *Lock) KeySpace(dir string) *KeySpace {
-	return &KeySpace{lock: l, dir: dir}
+	k := &KeySpace{lock: l, dir: dir}
+	k.reads.send, k.writes.send, k.writes.changes = k.sender(false), k.sender(true), true
+	return k
 }
 
 // Dir returns the path of the key space, relative to /dc/lock.
@@ -71,6 +77,75 @@ func (k *KeySpace) Compact(ctx context.Context, revision int64) (int64, error) {
 	return o.GetStatus().GetRevision(), err
 }
 
-func (k *KeySpace) call(context.Context, *command.KeyCall) (*command.KeyOutcome, error) {
-	return nil, dc.Errorf(dc.Unsupported, "lock.keys", k.dir, "not implemented")
+// call has c run, with the calls of others if one is under way. A large call, or the read of a range, goes alone, so
+// that it holds up nobody.
+func (k *KeySpace) call(ctx context.Context, c *command.KeyCall) (*command.KeyOutcome, error) {
+	if err := k.lock.c.cfg.Format013.Check(); err != nil {
+		return nil, err
+	}
+	if err := c.Check(); err != nil {
+		return nil, err
+	}
+	g, err := k.lock.c.Group(LockGroup)
+	if err != nil {
+		return nil, err
+	}
+	writes, size := c.Writes(), c.SizeVT()
+	alone := func() (*command.KeyOutcome, error) {
+		outcomes, err := k.send(ctx, writes, func() []*command.KeyCall { return []*command.KeyCall{c} })
+		if err != nil {
+			return nil, err
+		}
+		return outcomes[0], nil
+	}
+	with := convoyKeyOf(ctx, 0, g)
+	if who, _ := dc.PrincipalOf(ctx); len(who.Groups) > 0 { // the modes are checked for the principal of the batch
+		with.groups = fmt.Sprint(who.Groups)
+	}
+	var o *command.KeyOutcome
+	switch {
+	case size > convoyPutBytes || !writes && c.Scans() || !dc.FenceOf(ctx).IsZero():
+		o, err = alone()
+	case writes:
+		o, err = k.writes.ask(ctx, k.lock.c, with, c, size, alone)
+	default:
+		o, err = k.reads.ask(ctx, k.lock.c, with, c, size, alone)
+	}
+	if err != nil {
+		return nil, keyCallFailure(err)
+	}
+	return o, o.Refusal.Err()
+}
+
+// keyCallFailure keeps a request that has expired on its way from looking like a compacted revision.
+func keyCallFailure(err error) error {
+	if dc.KindOf(err) == dc.KeyCompacted {
+		return dc.Errorf(dc.Unavailable, "", "", "%v", err)
+	}
+	return err
+}
+
+func (k *KeySpace) sender(
+	writes bool,
+) func(context.Context, convoyKey, func() []*command.KeyCall) ([]*command.KeyOutcome, error) {
+	return func(ctx context.Context, _ convoyKey, calls func() []*command.KeyCall) ([]*command.KeyOutcome, error) {
+		return k.send(ctx, writes, calls)
+	}
+}
+
+// send returns the outcomes of the first calls, and at least one.
+func (k *KeySpace) send(
+	ctx context.Context, writes bool, calls func() []*command.KeyCall,
+) ([]*command.KeyOutcome, error) {
+	attempt := func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockKeysReply, error) {
+		all := calls()
+		for i, call := range all {
+			if call == nil { // its caller has left
+				all[i] = &command.KeyCall{}
+			}
+		}
+		return c.Keys(ctx, &dcpb.LockKeysRequest{Header: h, Dir: k.dir, Calls: all, ReadOnly: !writes})
+	}
+	reply, err := lockCall(ctx, k.lock, writes, attempt)
+	return reply.GetOutcomes(), err
 }

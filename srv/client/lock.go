@@ -84,6 +84,7 @@ type LockFile struct {
 	Absent    bool   // from Txn: there is no such file
 	Entries   int    // from Txn: a directory that was listed; so many of its files follow
 	Denied    bool   // in such a list: the caller may not read the file, and has no Value or Version
+	Key       bool   // a file of a key space
 }
 
 func lockFile(f *dcpb.LockFileInfo) LockFile {
@@ -91,6 +92,7 @@ func lockFile(f *dcpb.LockFileInfo) LockFile {
 		Path: f.GetPath(), Dir: f.GetDir(), Created: dc.Revision(f.GetCreated()), Version: dc.Revision(f.GetVersion()), Size: int64(f.GetSize()),
 		Mode: f.GetMode(), UID: f.GetUid(), GID: f.GetGid(), ModTime: time.UnixMilli(f.GetMtimeMs()), Ephemeral: f.GetEphemeral(),
 		Value: f.GetValue(), Absent: f.GetAbsent(), Entries: int(f.GetEntries()), Denied: f.GetDenied(),
+		Key: f.GetKey(),
 	}
 }
 

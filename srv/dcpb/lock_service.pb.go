@@ -241,6 +241,7 @@ type LockFileInfo struct {
 	Absent        bool                   `protobuf:"varint,12,opt,name=absent,proto3" json:"absent,omitempty"`
 	Entries       uint32                 `protobuf:"varint,13,opt,name=entries,proto3" json:"entries,omitempty"` // of a transaction: a directory that was listed; so many of its files follow
 	Denied        bool                   `protobuf:"varint,14,opt,name=denied,proto3" json:"denied,omitempty"`   // in such a list: the caller may not read the file, and its value is left out
+	Key           bool                   `protobuf:"varint,40,opt,name=key,proto3" json:"key,omitempty"`         // a file of a key space
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +370,13 @@ func (x *LockFileInfo) GetEntries() uint32 {
 func (x *LockFileInfo) GetDenied() bool {
 	if x != nil {
 		return x.Denied
+	}
+	return false
+}
+
+func (x *LockFileInfo) GetKey() bool {
+	if x != nil {
+		return x.Key
 	}
 	return false
 }
@@ -1647,6 +1655,7 @@ type LockKeysRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Dir           string                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`
 	Calls         []*command.KeyCall     `protobuf:"bytes,3,rep,name=calls,proto3" json:"calls,omitempty"`
+	ReadOnly      bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // answer without a log entry
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1700,6 +1709,13 @@ func (x *LockKeysRequest) GetCalls() []*command.KeyCall {
 		return x.Calls
 	}
 	return nil
+}
+
+func (x *LockKeysRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
 }
 
 type LockKeysReply struct {
@@ -3612,7 +3628,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
 	"\x03end\x18\x04 \x01(\bR\x03end\x12)\n" +
-	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xcd\x02\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xdf\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3628,7 +3644,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
 	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
-	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9f\x02\n" +
+	"\x06denied\x18\x0e \x01(\bR\x06denied\x12\x10\n" +
+	"\x03key\x18( \x01(\bR\x03key\"\x9f\x02\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -3747,11 +3764,12 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x04txns\x18\x02 \x03(\v2\x15.dc.v1.LockTxnRequestR\x04txns\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"8\n" +
 	"\rLockTxnsReply\x12'\n" +
-	"\x04txns\x18\x01 \x03(\v2\x13.dc.v1.LockTxnReplyR\x04txns\"x\n" +
+	"\x04txns\x18\x01 \x03(\v2\x13.dc.v1.LockTxnReplyR\x04txns\"\x95\x01\n" +
 	"\x0fLockKeysRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12,\n" +
-	"\x05calls\x18\x03 \x03(\v2\x16.dc.command.v1.KeyCallR\x05calls\"F\n" +
+	"\x05calls\x18\x03 \x03(\v2\x16.dc.command.v1.KeyCallR\x05calls\x12\x1b\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\"F\n" +
 	"\rLockKeysReply\x125\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x19.dc.command.v1.KeyOutcomeR\boutcomes\"\xf8\x01\n" +
 	"\x10LockTxnCondition\x12\x12\n" +

@@ -160,9 +160,8 @@ func (s *Service) Create(ctx context.Context, r *dcpb.LockCreateRequest) (*dcpb.
 
 // Put replaces or extends a value.
 func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockChangeReply, error) {
-	if len(r.Value) > dc.MaxLockBytes {
-		return nil, dc.Errorf(dc.TooLarge, "lock.put", r.Path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
-			len(r.Value), dc.MaxLockBytes/dc.KiB)
+	if err := s.checkSize(ctx, r); err != nil {
+		return nil, err
 	}
 	replacement, err := leaveRefusal(r.Replacement, s.checkStep(r.Header, r.Path, r.Replacement))
 	if err != nil {
@@ -272,6 +271,7 @@ func fileInfo(f *command.LockFile) *dcpb.LockFileInfo {
 	return &dcpb.LockFileInfo{
 		Path: f.Path, Dir: f.Dir, Created: f.Created, Version: f.Version, Size: f.Size, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid,
 		MtimeMs: f.MtimeMs, Ephemeral: f.Ephemeral, Value: f.Value, Absent: f.Absent, Entries: f.Entries, Denied: f.Denied,
+		Key: f.Writes > 0,
 	}
 }
 

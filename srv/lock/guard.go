@@ -38,6 +38,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Lock_Rename_FullMethodName:  user(guard.For(s.checkRename)),
 		dcpb.Lock_Txn_FullMethodName:     user(guard.For(s.checkTxn)),
 		dcpb.Lock_Txns_FullMethodName:    user(guard.For(s.checkTxns)),
+		dcpb.Lock_Keys_FullMethodName:    user(guard.For(s.checkKeys)),
 		dcpb.Lock_Batch_FullMethodName:   user(guard.For(s.checkBatch)),
 		dcpb.Lock_Acquire_FullMethodName: user(guard.For(s.checkAcquire)),
 		dcpb.Lock_Await_FullMethodName:   user(nil), // only for a place in a queue that Acquire has given

@@ -96,6 +96,8 @@ func footprintOf(c *command.LockCommand) *footprint {
 		f.addTxns(op.Txn)
 	case *command.LockCommand_Txns:
 		f.addTxns(op.Txns.Txns...)
+	case *command.LockCommand_Keys:
+		f.addKeyCalls(op.Keys)
 	case *command.LockCommand_OpenSession, *command.LockCommand_EndSession, *command.LockCommand_Reap,
 		*command.LockCommand_RevokeLease:
 		f.Values = []shortlease.Key{{Expires: true}}

@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"golang.org/x/sync/semaphore"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
@@ -30,6 +32,8 @@ const (
 	atOnce        = 16 // proposals of one round of housekeeping
 	compactSlack  = 1024
 	duesRemembred = 100_000
+
+	compactSlackBytes = 16 * dc.MiB
 )
 
 // A term is this node's time as leader of one lock group.
@@ -44,12 +48,15 @@ type term struct {
 	shortLeases shortlease.Table
 	keyLeases   *keyLeases
 
+	keyCommands, keyScans *semaphore.Weighted
+
 	mu      sync.Mutex
 	epoch   uint64
 	leases  map[uint64]*lease
 	reap    map[uint64]bool  // sessions that have ended and left something
 	due     map[string]int64 // locks to look at again, by cluster clock
 	crowded bool             // history is over its bounds, perhaps
+	grown   int              // bytes of history since it was last taken to be
 	age     time.Duration    // that history may reach, as of the last trim; 0: any
 	aged    time.Time        // when the oldest history will be too old; zero: never, or not known
 	waiters map[waiter]chan struct{}
@@ -80,6 +87,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
 		keyLeases: newKeyLeases(),
 	}
+	t.keyCommands, t.keyScans = semaphore.NewWeighted(keyCommandSlots), semaphore.NewWeighted(keyScans)
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
 	t.gate = gate.New(gate.Config{
 		Replica: r, Ended: t.over, Replacements: &s.replacements, Dirs: t.dirs, Values: &t.shortLeases,
@@ -182,9 +190,9 @@ func (t *term) observe(ev any) {
 				t.signalLocked(waiter{e.Path, e.Hold.Session, e.Hold.Owner})
 			}
 		}
-		switch {
-		case ev.Revision%compactSlack == 0:
-			t.crowded = true
+		switch t.grown += size(ev); {
+		case ev.Revision%compactSlack == 0 || t.grown > compactSlackBytes:
+			t.crowded, t.grown = true, 0
 		case t.age > 0 && t.aged.IsZero():
 			t.aged = time.Now().Add(t.age)
 		default:

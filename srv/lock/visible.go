@@ -161,6 +161,7 @@ func (w *watch) permitted(revs []*command.LockHistory) (kept []*command.LockHist
 		if err := w.checkWatched(rd); err != nil {
 			return err
 		}
+		rd = lock.Cached(rd)
 		kept = make([]*command.LockHistory, len(revs))
 		today := modesToday(rd)
 		for i, rev := range revs {

@@ -168,7 +168,7 @@ func (w *watch) progress() error { return w.out.Send(&dcpb.LockWatchReply{Revisi
 
 // concerns tells whether a change of path is for this watch: of the path itself or directly in it, or anywhere below it.
 func (w *watch) concerns(path string) bool {
-	if dc.IsRowLock(path) {
+	if dc.IsRowLock(path) || len(path)-strings.LastIndexByte(path, '/')-1 > dc.MaxNameBytes { // or a long key
 		return false
 	}
 	if path == w.path || w.path == "" && w.recursive {

@@ -518,6 +518,7 @@ type KeyRangeResponse struct {
 	Kvs           []*KeyValue            `protobuf:"bytes,2,rep,name=kvs,proto3" json:"kvs,omitempty"`
 	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
 	Count         int64                  `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	Deferred      *KeyRangeRequest       `protobuf:"bytes,5,opt,name=deferred,proto3" json:"deferred,omitempty"` // only in the result of a command: the leader has yet to answer this from history
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -578,6 +579,13 @@ func (x *KeyRangeResponse) GetCount() int64 {
 		return x.Count
 	}
 	return 0
+}
+
+func (x *KeyRangeResponse) GetDeferred() *KeyRangeRequest {
+	if x != nil {
+		return x.Deferred
+	}
+	return nil
 }
 
 type KeyPutRequest struct {
@@ -1521,12 +1529,13 @@ const file_keyspace_proto_rawDesc = "" +
 	"\x13SORT_TARGET_VERSION\x10\x01\x12\x16\n" +
 	"\x12SORT_TARGET_CREATE\x10\x02\x12\x13\n" +
 	"\x0fSORT_TARGET_MOD\x10\x03\x12\x15\n" +
-	"\x11SORT_TARGET_VALUE\x10\x04\"\x83\x01\n" +
+	"\x11SORT_TARGET_VALUE\x10\x04\"\xbf\x01\n" +
 	"\x10KeyRangeResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12)\n" +
 	"\x03kvs\x18\x02 \x03(\v2\x17.dc.command.v1.KeyValueR\x03kvs\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\x03R\x05count\"\xac\x01\n" +
+	"\x05count\x18\x04 \x01(\x03R\x05count\x12:\n" +
+	"\bdeferred\x18\x05 \x01(\v2\x1e.dc.command.v1.KeyRangeRequestR\bdeferred\"\xac\x01\n" +
 	"\rKeyPutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x14\n" +
@@ -1656,33 +1665,34 @@ var file_keyspace_proto_depIdxs = []int32{
 	0,  // 2: dc.command.v1.KeyRangeRequest.sort_order:type_name -> dc.command.v1.KeyRangeRequest.SortOrder
 	1,  // 3: dc.command.v1.KeyRangeRequest.sort_target:type_name -> dc.command.v1.KeyRangeRequest.SortTarget
 	4,  // 4: dc.command.v1.KeyRangeResponse.kvs:type_name -> dc.command.v1.KeyValue
-	4,  // 5: dc.command.v1.KeyPutResponse.prev_kv:type_name -> dc.command.v1.KeyValue
-	4,  // 6: dc.command.v1.KeyDeleteRangeResponse.prev_kvs:type_name -> dc.command.v1.KeyValue
-	2,  // 7: dc.command.v1.KeyCompare.result:type_name -> dc.command.v1.KeyCompare.Result
-	3,  // 8: dc.command.v1.KeyCompare.target:type_name -> dc.command.v1.KeyCompare.Target
-	6,  // 9: dc.command.v1.KeyRequestOp.request_range:type_name -> dc.command.v1.KeyRangeRequest
-	8,  // 10: dc.command.v1.KeyRequestOp.request_put:type_name -> dc.command.v1.KeyPutRequest
-	10, // 11: dc.command.v1.KeyRequestOp.request_delete_range:type_name -> dc.command.v1.KeyDeleteRangeRequest
-	15, // 12: dc.command.v1.KeyRequestOp.request_txn:type_name -> dc.command.v1.KeyTxnRequest
-	7,  // 13: dc.command.v1.KeyResponseOp.response_range:type_name -> dc.command.v1.KeyRangeResponse
-	9,  // 14: dc.command.v1.KeyResponseOp.response_put:type_name -> dc.command.v1.KeyPutResponse
-	11, // 15: dc.command.v1.KeyResponseOp.response_delete_range:type_name -> dc.command.v1.KeyDeleteRangeResponse
-	16, // 16: dc.command.v1.KeyResponseOp.response_txn:type_name -> dc.command.v1.KeyTxnResponse
-	12, // 17: dc.command.v1.KeyTxnRequest.compare:type_name -> dc.command.v1.KeyCompare
-	13, // 18: dc.command.v1.KeyTxnRequest.success:type_name -> dc.command.v1.KeyRequestOp
-	13, // 19: dc.command.v1.KeyTxnRequest.failure:type_name -> dc.command.v1.KeyRequestOp
-	14, // 20: dc.command.v1.KeyTxnResponse.responses:type_name -> dc.command.v1.KeyResponseOp
-	13, // 21: dc.command.v1.KeyCall.op:type_name -> dc.command.v1.KeyRequestOp
-	21, // 22: dc.command.v1.KeyCall.refusal:type_name -> dc.command.v1.Refusal
-	14, // 23: dc.command.v1.KeyOutcome.response:type_name -> dc.command.v1.KeyResponseOp
-	17, // 24: dc.command.v1.KeyOutcome.status:type_name -> dc.command.v1.KeySpaceStatus
-	21, // 25: dc.command.v1.KeyOutcome.refusal:type_name -> dc.command.v1.Refusal
-	18, // 26: dc.command.v1.KeyCalls.calls:type_name -> dc.command.v1.KeyCall
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	6,  // 5: dc.command.v1.KeyRangeResponse.deferred:type_name -> dc.command.v1.KeyRangeRequest
+	4,  // 6: dc.command.v1.KeyPutResponse.prev_kv:type_name -> dc.command.v1.KeyValue
+	4,  // 7: dc.command.v1.KeyDeleteRangeResponse.prev_kvs:type_name -> dc.command.v1.KeyValue
+	2,  // 8: dc.command.v1.KeyCompare.result:type_name -> dc.command.v1.KeyCompare.Result
+	3,  // 9: dc.command.v1.KeyCompare.target:type_name -> dc.command.v1.KeyCompare.Target
+	6,  // 10: dc.command.v1.KeyRequestOp.request_range:type_name -> dc.command.v1.KeyRangeRequest
+	8,  // 11: dc.command.v1.KeyRequestOp.request_put:type_name -> dc.command.v1.KeyPutRequest
+	10, // 12: dc.command.v1.KeyRequestOp.request_delete_range:type_name -> dc.command.v1.KeyDeleteRangeRequest
+	15, // 13: dc.command.v1.KeyRequestOp.request_txn:type_name -> dc.command.v1.KeyTxnRequest
+	7,  // 14: dc.command.v1.KeyResponseOp.response_range:type_name -> dc.command.v1.KeyRangeResponse
+	9,  // 15: dc.command.v1.KeyResponseOp.response_put:type_name -> dc.command.v1.KeyPutResponse
+	11, // 16: dc.command.v1.KeyResponseOp.response_delete_range:type_name -> dc.command.v1.KeyDeleteRangeResponse
+	16, // 17: dc.command.v1.KeyResponseOp.response_txn:type_name -> dc.command.v1.KeyTxnResponse
+	12, // 18: dc.command.v1.KeyTxnRequest.compare:type_name -> dc.command.v1.KeyCompare
+	13, // 19: dc.command.v1.KeyTxnRequest.success:type_name -> dc.command.v1.KeyRequestOp
+	13, // 20: dc.command.v1.KeyTxnRequest.failure:type_name -> dc.command.v1.KeyRequestOp
+	14, // 21: dc.command.v1.KeyTxnResponse.responses:type_name -> dc.command.v1.KeyResponseOp
+	13, // 22: dc.command.v1.KeyCall.op:type_name -> dc.command.v1.KeyRequestOp
+	21, // 23: dc.command.v1.KeyCall.refusal:type_name -> dc.command.v1.Refusal
+	14, // 24: dc.command.v1.KeyOutcome.response:type_name -> dc.command.v1.KeyResponseOp
+	17, // 25: dc.command.v1.KeyOutcome.status:type_name -> dc.command.v1.KeySpaceStatus
+	21, // 26: dc.command.v1.KeyOutcome.refusal:type_name -> dc.command.v1.Refusal
+	18, // 27: dc.command.v1.KeyCalls.calls:type_name -> dc.command.v1.KeyCall
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_keyspace_proto_init() }

@@ -12,7 +12,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, asUser, "dc.v1.Lock", "Stat", "Stats", "List", "Create", "Put", "Remove", "Rename", "SetAttr",
-		"Batch", "Replace", "Txn", "Txns", "Acquire", "Await", "Watch", "Holds", "Sessions", "Totals")
+		"Batch", "Replace", "Txn", "Txns", "Keys", "Acquire", "Await", "Watch", "Holds", "Sessions", "Totals")
 	everyMethod(rows, asNode, "dc.v1.Lock", "Generation", "OpenSession", "KeepAlive", "EndSession", "Release")
 	everyMethod(rows, closed, "dc.v1.Lock", "Compact", "Settings")
 	everyMethod(rows, closed, "dc.v1.Lock", "LeaseGrant", "LeaseRevoke", "LeaseRenew", "LeaseTimeToLive", "LeaseList",

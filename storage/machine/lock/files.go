@@ -69,6 +69,16 @@ func (s *stage) createFile(c *command.LockCreate) (*command.LockResult, error) {
 		}
 		return s.opened(c.Path, f), nil
 	}
+	if d.KeySpace && c.Dir {
+		return nil, dc.Errorf(dc.NotOwner, op, c.Path, "a key space has no directories; write %%2F for a slash in a key")
+	}
+	if d.KeySpace {
+		f, err := s.createKey(op, c.Path, d, nil, ownership{c.Mode, c.Uid, c.Gid})
+		if err != nil {
+			return nil, err
+		}
+		return s.opened(c.Path, f), nil
+	}
 	if s.state.Files >= dc.MaxLockFiles {
 		return nil, dc.Errorf(dc.NoSpace, op, c.Path, "/dc/lock holds its limit of %d files (MaxLockFiles); keep bulk data in /dc/kv", dc.MaxLockFiles)
 	}
@@ -157,11 +167,8 @@ func (s *stage) replace(c *command.LockPut, who *command.LockCaller) (*command.L
 type ownership struct{ mode, uid, gid uint32 }
 
 func (s *stage) fits(op, path string, size int) error {
-	if size > dc.MaxLockBytes {
-		return dc.Errorf(dc.TooLarge, op, path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
-			size, dc.MaxLockBytes/dc.KiB)
-	}
-	return nil
+	dir, _ := split(path)
+	return dc.CheckLockSize(op, path, int64(size), size > dc.MaxLockBytes && s.file(dir).GetKeySpace())
 }
 
 // write gives path a value, making it with fresh if f is nil.
@@ -171,6 +178,9 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 		if err != nil {
 			return nil, err
 		}
+		if d.KeySpace {
+			return s.createKey(op, path, d, value, fresh)
+		}
 		if d.Ephemeral {
 			return nil, dc.Errorf(dc.Invalid, op, path, "files of an ephemeral directory are made by opening them, and live while they are held open")
 		}
@@ -179,7 +189,7 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 		}
 		s.state.Files++
 		f = &command.LockFile{Mode: fresh.mode, Uid: fresh.uid, Gid: fresh.gid, Created: s.begin()}
-	} else {
+	} else if f.Writes == 0 {
 		s.chain(f)
 	}
 	if extend {
@@ -188,6 +198,9 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 		if err := s.fits(op, path, len(value)); err != nil {
 			return nil, err
 		}
+	}
+	if f.Writes > 0 {
+		return s.writeKey(op, path, f, value, 0)
 	}
 	s.state.Bytes += uint64(len(value)) - f.Size
 	f.Size, f.Value = uint64(len(value)), value
@@ -233,13 +246,16 @@ func (s *stage) hasChildren(dir string) bool {
 			return true
 		}
 	}
-	return len(List(s, dir, "", 1)) > 0
+	return s.state.Keys > 0 && hasRows(s, keyRow(dir, nil)) || len(List(s, dir, "", 1)) > 0
 }
 
 // drop removes a file or an empty directory. Descriptors that keep an ephemeral file are forgotten by their own release.
 func (s *stage) drop(path string, f *command.LockFile) {
 	s.delete(fileKey(path))
 	s.state.Files--
+	if f.Writes > 0 {
+		s.dropKey(path, f)
+	}
 	kind := command.LockEvent_KIND_RMDIR
 	if !f.Dir {
 		kind = command.LockEvent_KIND_DELETE
@@ -271,6 +287,8 @@ func (s *stage) rename(c *command.LockRename) (*command.LockResult, error) {
 		return nil, dc.Errorf(dc.Exists, op, c.To, "")
 	case c.From == c.To:
 		return &command.LockResult{}, nil
+	case from.Writes > 0 || d.KeySpace:
+		return nil, dc.Errorf(dc.CrossDevice, op, c.From, "a key cannot be renamed: copy it and remove it, as mv does")
 	case strings.HasPrefix(c.To, c.From+"/"):
 		return nil, dc.Errorf(dc.Invalid, op, c.From, "a directory cannot be moved into itself")
 	case from.Ephemeral && !from.Dir || to != nil && to.Ephemeral && !to.Dir || d.Ephemeral && !from.Dir:
@@ -306,6 +324,9 @@ func (s *stage) subtree(op, path string, f *command.LockFile) ([]moved, error) {
 	for i := 0; i < len(all); i++ {
 		if !all[i].file.Dir {
 			continue
+		}
+		if all[i].file.KeySpace {
+			return nil, dc.Errorf(dc.Busy, op, path, "the key space %s cannot be moved", all[i].path)
 		}
 		prefix := childPrefix(all[i].path)
 		for k, v := range s.Scan(prefixed(prefix)) {
@@ -365,6 +386,8 @@ func (s *stage) setAttr(c *command.LockSetAttr) (*command.LockResult, error) {
 		switch {
 		case !f.Dir:
 			return nil, dc.Errorf(dc.NotDir, op, c.Path, "only a directory can be marked ephemeral")
+		case f.KeySpace && *c.Ephemeral:
+			return nil, dc.Errorf(dc.Invalid, op, c.Path, "a key space cannot be ephemeral; give its keys leases")
 		case f.Ephemeral != *c.Ephemeral && s.hasChildren(c.Path):
 			return nil, dc.Errorf(dc.NotEmpty, op, c.Path, "mark a directory ephemeral (or not) while it is empty")
 		}
@@ -378,6 +401,9 @@ func (s *stage) setAttr(c *command.LockSetAttr) (*command.LockResult, error) {
 	}
 	if c.Gid != nil {
 		f.Gid = *c.Gid
+	}
+	if f.Writes > 0 {
+		s.indexKey(c.Path, f)
 	}
 	version := f.Version
 	s.revise(&command.LockEvent{Kind: command.LockEvent_KIND_ATTR, Path: c.Path, File: clone(f)})

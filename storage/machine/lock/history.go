@@ -31,6 +31,9 @@ func History(r storage.Reader, from dc.Revision) iter.Seq[*command.LockHistory] 
 
 // revision reads one; nil if it is not in the history.
 func revision(r storage.Reader, rev uint64) *command.LockHistory {
+	if c, ok := r.(*cachedView); ok {
+		return c.revision(rev)
+	}
 	for h := range History(r, dc.Revision(rev)) {
 		if h.Revision == rev {
 			return h
@@ -55,7 +58,8 @@ func RevisionBefore(r storage.Reader, st *command.LockState, clockMs int64) uint
 const (
 	sweepRows = 256 // about so many rows one command removes
 	// So many revisions of a pack count as one row: batches make history faster than single commands, and the sweep must keep up.
-	sweepPacked = 4
+	sweepPacked   = 4
+	sweepRowBytes = 64 * dc.KiB // so many bytes count as another row
 )
 
 // compact forgets history up to c.Through. Readers see the new bound at once; rows go in bounded steps, a pack with its last revision.
@@ -76,15 +80,24 @@ func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
 		if f := filed(row); f != nil {
 			s.sweepFiled(s.state.Swept, f)
 			n += int(f.Revisions) / sweepPacked
+			if s.state.KeySpaces { // a revision may have thousands of events
+				n += max(0, len(f.PastKeys)-int(f.Revisions))
+			}
 			continue
 		}
+		row = joinRow(s, row, s.delete)
 		s.state.HistoryBytes -= uint64(len(row))
 		revisions, paths := unpack(row), 0
 		for i, b := range revisions {
 			for path := range indexedPaths(b) {
-				s.delete(pastKey(string(path), s.state.Swept-uint64(len(revisions)-1-i)))
+				rev := s.state.Swept - uint64(len(revisions)-1-i)
+				s.delete(pastKey(string(path), rev))
+				s.sweepGone(string(path), rev)
 				paths++
 			}
+		}
+		if s.state.KeySpaces { // a row may have megabytes
+			n += len(row) / sweepRowBytes
 		}
 		if n += paths; row[0] == packMark {
 			n += len(revisions)/sweepPacked - paths

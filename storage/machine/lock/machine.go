@@ -82,6 +82,8 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 		return s.txn(op.Txn)
 	case *command.LockCommand_Txns:
 		return s.txns(op.Txns), nil
+	case *command.LockCommand_Keys:
+		return s.keys(op.Keys), nil
 	case *command.LockCommand_Acquire:
 		return s.acquire(op.Acquire, op.Acquire.CheckedFor)
 	case *command.LockCommand_Release:
@@ -159,6 +161,8 @@ func Command(op any) *command.LockCommand {
 		c.Op = &command.LockCommand_Txn{Txn: op}
 	case *command.LockTxns:
 		c.Op = &command.LockCommand_Txns{Txns: op}
+	case *command.KeyCalls:
+		c.Op = &command.LockCommand_Keys{Keys: op}
 	case *command.LockAcquire:
 		c.Op = &command.LockCommand_Acquire{Acquire: op}
 	case *command.LockRelease:

@@ -21,6 +21,8 @@ const (
 	packBytes    = 16 * dc.KiB // a pack ends with the revision that reaches this
 	filedBytes   = 2 * dc.KiB  // a smaller one is not worth a system call
 	segmentBytes = 4 * dc.MiB  // a segment ends with the pack that reaches this
+
+	packedRevisionBytes = 512 * dc.KiB // a larger revision, which only keys make, is not packed: see parts.go
 )
 
 // A packer gathers the revisions of a batch.
@@ -55,7 +57,7 @@ func (p *packer) flush(s *stage) {
 
 func (s *stage) keepHistory(last uint64, row []byte) {
 	s.state.HistoryBytes += uint64(len(row))
-	s.tx.Set(numberKey(rowHistory, last), row)
+	s.tx.Set(numberKey(rowHistory, last), s.splitRow(last, row))
 }
 
 // filePack appends a pack to the open segment. A segment's number is the last revision of its first pack.
@@ -104,7 +106,7 @@ func revisionsOf(r storage.Reader, row []byte) [][]byte {
 	if f := filed(row); f != nil {
 		row, _ = storage.ReadSegment(r, segment.ID{Number: f.Segment}, f.At, f.Bytes+segment.HeaderBytes).Next()
 	}
-	return unpack(row)
+	return unpack(joinRow(r, row, func([]byte) {}))
 }
 
 // unpack gives those of one that is not filed.

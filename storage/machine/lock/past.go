@@ -91,15 +91,20 @@ func whole(r storage.Reader, path string) *command.LockFile {
 	return f
 }
 
-// index writes the rows that find a revision's events by path.
-func (s *stage) index(h *command.LockHistory) {
+// index writes the rows that find a revision's events by path. p is the packer that will take it, or nil.
+func (s *stage) index(h *command.LockHistory, p *packer) {
+	add := func(key []byte) {
+		if s.tx.Set(key, nil); p != nil {
+			p.pastKeys = append(p.pastKeys, key)
+		}
+	}
 	for _, ev := range h.Events {
 		if ev.Before == nil || ev.Chained {
 			continue
 		}
-		key := pastKey(ev.Path, h.Revision)
-		if s.tx.Set(key, nil); s.packer != nil {
-			s.packer.pastKeys = append(s.packer.pastKeys, key)
+		add(pastKey(ev.Path, h.Revision))
+		if ev.Kind == command.LockEvent_KIND_DELETE && ev.Before.Writes > 0 {
+			add(goneRow(ev.Path, h.Revision))
 		}
 	}
 }
@@ -161,6 +166,7 @@ func before(r storage.Reader, path string, rev uint64) *command.LockFile {
 // ListAt gives up to limit children of dir as they were at a revision, in name order after the name `after`; their Path is the name and
 // they have no values.
 func ListAt(r storage.Reader, dir, after string, limit int, rev dc.Revision) []*command.LockFile {
+	r = Cached(r)
 	var out []*command.LockFile
 	add := func(name string, f *command.LockFile) bool {
 		if f = rewind(r, join(dir, name), f, rev); f != nil {
@@ -239,8 +245,8 @@ func changedSince(r storage.Reader, dir, after string, rev dc.Revision) iter.Seq
 			rest := k[len(prefix):]
 			end := bytes.IndexByte(rest, 0)
 			name, at := string(rest[:end]), number(rest[end+1:])
-			if name == "" || name == last || at <= uint64(rev) {
-				continue // the directory's own, told already, or before
+			if name == "" || len(name) > dc.MaxNameBytes || name == last || at <= uint64(rev) {
+				continue // the directory's own, a long key, told already, or before
 			}
 			last = name
 			if !yield(name, at) {

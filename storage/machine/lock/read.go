@@ -47,8 +47,8 @@ func List(r storage.Reader, dir, after string, limit int) []*command.LockFile {
 	var out []*command.LockFile
 	for k, v := range r.Scan(span) {
 		name := string(k[len(prefix):])
-		if name == "" {
-			continue // the root's own record
+		if name == "" || len(name) > dc.MaxNameBytes {
+			continue // the root's own record, or a key that is too long for a name
 		}
 		f := &command.LockFile{}
 		decode(v, f)

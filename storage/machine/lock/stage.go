@@ -30,6 +30,8 @@ type stage struct {
 	steps   int     // left of promoteSteps
 	packer  *packer // of a batch
 	scratch []byte
+
+	keyChanges keyChanges
 }
 
 func newStage(tx storage.Tx) *stage {
@@ -133,9 +135,14 @@ func (s *stage) flush() {
 // commit writes all but the totals.
 func (s *stage) commit() {
 	for _, h := range s.history {
-		s.index(h)
-		if s.scratch = command.Append(s.scratch[:0], h); s.packer != nil {
-			s.packer.add(s, h.Revision, s.scratch)
+		s.scratch = command.Append(s.scratch[:0], h)
+		p := s.packer
+		if p != nil && len(s.scratch) > packedRevisionBytes {
+			p.flush(s)
+			p = nil
+		}
+		if s.index(h, p); p != nil {
+			p.add(s, h.Revision, s.scratch)
 		} else {
 			s.keepHistory(h.Revision, s.scratch)
 		}
@@ -160,6 +167,7 @@ func (s *stage) commit() {
 func (s *stage) reset() {
 	clear(s.rows)
 	clear(s.noted)
+	s.keyChanges = keyChanges{}
 	s.order, s.history, s.events, s.open = s.order[:0], s.history[:0], s.events[:0], false
 }
 

@@ -46,6 +46,9 @@ func (s *stage) txn(c *command.LockTxn) (*command.LockResult, error) {
 		if err := s.txnOp(op, c, o, res); err != nil {
 			return nil, err
 		}
+		if err := s.keyChanges.check(op); err != nil {
+			return nil, err
+		}
 		for ; seen < len(res.Reads); seen++ {
 			if read += len(res.Reads[seen].Value); read > dc.MaxLockTxnBytes || seen >= dc.MaxLockTxnReads {
 				return nil, dc.Errorf(dc.TooLarge, op, o.Path, "the transaction reads more than %d KiB (MaxLockTxnBytes) or %d files (MaxLockTxnReads); give lists a limit",
@@ -63,7 +66,8 @@ func (s *stage) holds(c *command.LockCondition) bool {
 		c.Present && f == nil,
 		c.Created != nil && (f == nil || f.Created != *c.Created),
 		c.Version != nil && (f == nil || f.Version != *c.Version),
-		c.Value != nil && (f == nil || f.Dir || !bytes.Equal(Value(s, c.Path), c.Value)):
+		c.Value != nil && (f == nil || f.Dir || f.Size != uint64(len(c.Value)) ||
+			!bytes.Equal(Value(s, c.Path), c.Value)):
 		return false
 	}
 	if c.Fence == nil {
@@ -149,6 +153,7 @@ func (s *stage) txnList(op string, who dc.Principal, o *command.LockTxnOp, f *co
 	files := s.children(o.Path, o.After, limit)
 	f.Path, f.Entries = o.Path, uint32(len(files))
 	res.Reads = append(res.Reads, f)
+	read := 0
 	for _, child := range files {
 		child.Path = join(o.Path, child.Path)
 		switch {
@@ -159,6 +164,9 @@ func (s *stage) txnList(op string, who dc.Principal, o *command.LockTxnOp, f *co
 			child = Withheld(child)
 		}
 		res.Reads = append(res.Reads, child)
+		if read += len(child.Value); read > dc.MaxLockTxnBytes {
+			break // the caller refuses the transaction
+		}
 	}
 	return nil
 }
