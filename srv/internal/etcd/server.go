@@ -68,6 +68,7 @@ func New(cfg Config) *Server {
 	etcdserverpb.RegisterClusterServer(s.methods, clusterService{Server: s})
 	etcdserverpb.RegisterMaintenanceServer(s.methods, maintenanceService{Server: s})
 	etcdserverpb.RegisterAuthServer(s.methods, authService{Server: s})
+	s.registerStreams(s.methods)
 	grpc_health_v1.RegisterHealthServer(s.methods, health.NewServer())
 	return s
 }
