@@ -311,6 +311,11 @@ func (k *keyRun) put(p *command.KeyPutRequest) (*command.KeyPutResponse, error) 
 	if f == nil && (p.IgnoreValue || p.IgnoreLease) {
 		return nil, dc.Errorf(dc.KeyNotFound, opKeys, path, "there is no such key")
 	}
+	if p.Lease != 0 {
+		if err := CheckLeaseUser(Lease(s, p.Lease), k.who.UID); err != nil {
+			return nil, err
+		}
+	}
 	s.noteRead(path, f)
 	out, before := &command.KeyPutResponse{}, s.noted[path]
 	value, lease := p.Value, p.Lease
