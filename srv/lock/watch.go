@@ -145,7 +145,7 @@ func (w *watch) tell(revs []*command.LockHistory) error {
 		}
 		msg := &dcpb.LockWatchReply{Revision: rev.Revision, ClockMs: rev.ClockMs}
 		for _, ev := range rev.Events {
-			if w.concerns(ev.Path) {
+			if w.concerns(ev.Path) && lock.CheckPath(opWatch, ev.Path) == nil { // a key may be too long for a name
 				msg.Events = append(msg.Events, w.eventInfo(ev))
 			}
 		}
@@ -168,7 +168,7 @@ func (w *watch) progress() error { return w.out.Send(&dcpb.LockWatchReply{Revisi
 
 // concerns tells whether a change of path is for this watch: of the path itself or directly in it, or anywhere below it.
 func (w *watch) concerns(path string) bool {
-	if dc.IsRowLock(path) || len(path)-strings.LastIndexByte(path, '/')-1 > dc.MaxNameBytes { // or a long key
+	if dc.IsRowLock(path) {
 		return false
 	}
 	if path == w.path || w.path == "" && w.recursive {
