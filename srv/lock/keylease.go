@@ -78,7 +78,8 @@ func (s *Service) changeLease(
 
 // LeaseGrant makes a lease of the caller's.
 func (s *Service) LeaseGrant(ctx context.Context, r *dcpb.LockLeaseRequest) (*dcpb.LockLeaseReply, error) {
-	return s.changeLease(ctx, r, &command.KeyLeaseGrant{Id: r.Id, TtlSeconds: r.TtlSeconds, Uid: rpc.Principal(r.Header).UID})
+	uid := rpc.Principal(r.Header).UID
+	return s.changeLease(ctx, r, &command.KeyLeaseGrant{Id: r.Id, TtlSeconds: r.TtlSeconds, Uid: uid})
 }
 
 // LeaseRevoke ends a lease and deletes its keys.
@@ -90,7 +91,8 @@ func (s *Service) LeaseRevoke(ctx context.Context, r *dcpb.LockLeaseRequest) (*d
 // the others are renewed and the call is dc.Unavailable: whether that lease goes is not known until the log says so.
 func (s *Service) LeaseRenew(ctx context.Context, r *dcpb.LockLeaseRequest) (*dcpb.LockLeaseReply, error) {
 	if len(r.Ids) > dc.MaxKeyRenewals {
-		return nil, dc.Errorf(dc.TooLarge, opLease, "", "a call renews at most %d leases (MaxKeyRenewals)", dc.MaxKeyRenewals)
+		return nil, dc.Errorf(dc.TooLarge, opLease, "",
+			"a call renews at most %d leases (MaxKeyRenewals)", dc.MaxKeyRenewals)
 	}
 	renew := func(t *term, p dc.Principal, rd storage.Reader, out *dcpb.LockLeaseReply) (err error) {
 		for _, id := range r.Ids {

@@ -31,6 +31,7 @@ func TestLeasesAndWatches(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) { test.run(t, connect(t, c.endpoints...)) })
 	}
 	t.Run("LeadersDie", func(t *testing.T) { watchWhileLeadersDie(t, c) })
+	t.Run("Policy", func(t *testing.T) { watchUnderPolicy(t, c) })
 	t.Run("RequireLeader", func(t *testing.T) { requireLeader(t, c) })
 }
 
@@ -105,8 +106,14 @@ func mutexExcludes(t *testing.T, cl *clientv3.Client) {
 
 func electionFailsOver(t *testing.T, cl *clientv3.Client) {
 	ctx := soon(t)
-	silent := newSession(t, cl, 5)
-	must(t, concurrency.NewElection(silent, "election").Campaign(ctx, "first"))
+	var silent *concurrency.Session
+	for err := rpctypes.ErrLeaseNotFound; err != nil; { // a busy machine may let so short a lease run out
+		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			t.Fatal(err)
+		}
+		silent = newSession(t, cl, 3)
+		err = concurrency.NewElection(silent, "election").Campaign(ctx, "first")
+	}
 	silent.Orphan() // it stops renewing
 	second := concurrency.NewElection(newSession(t, cl, 600), "election")
 	must(t, second.Campaign(ctx, "second"))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -12,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // A rawWatch is a stream of watches without the client's bookkeeping.
@@ -217,18 +220,57 @@ func watchWhileLeadersDie(t *testing.T, c *cluster) {
 		}
 	}
 	for _, node := range []string{"1", "2", "3"} {
-		c.Run(t, "group", "move", "lock", "--leader", "n"+node)
+		for ctx.Err() == nil { // a node that has just started may not be ready to lead
+			if _, err := c.Dcctl("group", "move", "lock", "--leader", "n"+node); err == nil {
+				break
+			}
+		}
 		awaitMore()
 		c.Run(t, "local", "kill", node)
 		awaitMore()
 		c.Run(t, "local", "start", node)
 		for c.endpoints = nil; len(c.endpoints) < 3 && ctx.Err() == nil; { // the node may have another port now
-			var status struct{ Endpoints []string }
+			var listening struct{ Endpoints []string }
 			out, _ := c.Dcctl("etcd", "status", "--json")
-			if json.Unmarshal([]byte(out), &status) == nil {
-				c.endpoints = status.Endpoints
+			if json.Unmarshal([]byte(out), &listening) == nil {
+				c.endpoints = listening.Endpoints
 			}
 		}
 		cl.SetEndpoints(c.endpoints...)
+	}
+}
+
+// watchUnderPolicy has the listeners take their callers for another user while it runs.
+func watchUnderPolicy(t *testing.T, c *cluster) {
+	write := func(name, text string) { must(t, os.WriteFile(c.path(name), []byte(text), 0o644)) }
+	must(t, os.Mkdir(c.path("auth/users/ada"), 0o755))
+	write("auth/users/ada/ctl", "uid 4321\n")
+	must(t, os.Chmod(c.path("lock/etcd"), 0o755))
+	write("auth/policy", "deny user:ada read /dc/lock/etcd/p-secret\n")
+	c.endpoints = c.Listen(t, "etcd", "--no-tls", "--anonymous", "ada")
+	defer func() { c.endpoints = c.Listen(t, "etcd", "--no-tls", "--anonymous", "root") }()
+
+	ctx, cl := soon(t), connect(t, c.endpoints[0])
+	for refused := false; !refused; { // until the listener has the new user, and the leader the rule
+		w := openRawWatch(ctx, t, cl)
+		w.create(&pb.WatchCreateRequest{Key: []byte("p-secret")})
+		r, _ := w.Recv()
+		refused = strings.Contains(r.GetCancelReason(), "permission denied")
+	}
+	w := openRawWatch(ctx, t, cl)
+	w.create(watchOfPrefix("p-"))
+	w.want("0 created")
+	write("lock/etcd/p-secret", "no")
+	write("lock/etcd/p-open", "yes")
+	if key := w.next().Events[0].Kv.Key; string(key) != "p-open" {
+		t.Errorf("got an event of %s", key)
+	}
+	write("auth/policy", "deny user:ada read /dc/lock/etcd\n")
+	var err error
+	for err == nil {
+		_, err = w.Recv()
+	}
+	if status.Code(err) != codes.PermissionDenied {
+		t.Errorf("the stream has ended with %v", err)
 	}
 }

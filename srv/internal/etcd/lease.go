@@ -50,7 +50,8 @@ func (l *leaseServer) LeaseTimeToLive(
 		return nil, toStatus(err)
 	}
 	return &etcdserverpb.LeaseTimeToLiveResponse{
-		Header: l.s.header(out.Revision), ID: r.ID, TTL: out.LeftSeconds, GrantedTTL: out.GrantedSeconds, Keys: out.Keys,
+		Header: l.s.header(out.Revision), ID: r.ID, TTL: out.LeftSeconds, GrantedTTL: out.GrantedSeconds,
+		Keys: out.Keys,
 	}, nil
 }
 
@@ -83,7 +84,8 @@ func (l *leaseServer) LeaseKeepAlive(stream etcdserverpb.Lease_LeaseKeepAliveSer
 			}
 			header := l.s.header(out.Revision)
 			for i, ttl := range out.RenewedSeconds {
-				if err := stream.Send(&etcdserverpb.LeaseKeepAliveResponse{Header: header, ID: ids[i], TTL: ttl}); err != nil {
+				res := &etcdserverpb.LeaseKeepAliveResponse{Header: header, ID: ids[i], TTL: ttl}
+				if err := stream.Send(res); err != nil {
 					return err
 				}
 			}

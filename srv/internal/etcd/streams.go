@@ -45,8 +45,8 @@ type leaderProbe struct {
 	leaderless bool
 }
 
-// run calls serve. It does not wait for serve if it ends the stream itself, because only the
-// return of the handler interrupts a Send to a client that does not read.
+// run calls serve. It does not wait for serve if it ends the stream itself, because only the return of the handler
+// interrupts a Send to a client that does not read.
 func (v *supervisor) run(stream context.Context, serve func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(stream)
 	defer cancel()

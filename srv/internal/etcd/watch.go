@@ -223,7 +223,8 @@ func (st *watchStream) cancel(id int64) error {
 		return nil
 	}
 	st.end(w)
-	return st.out.Send(&etcdserverpb.WatchResponse{Header: st.s.header(st.feed.revision()), WatchId: id, Canceled: true})
+	header := st.s.header(st.feed.revision())
+	return st.out.Send(&etcdserverpb.WatchResponse{Header: header, WatchId: id, Canceled: true})
 }
 
 func (st *watchStream) compacted(w *watch, page *dcpb.LockKeyEventsReply) error {

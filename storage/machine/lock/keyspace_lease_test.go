@@ -43,3 +43,15 @@ func TestLeaseIDsDoNotRepeatAfterARecovery(t *testing.T) {
 		t.Errorf("got the id %x after %x", next.Id, lost.Id)
 	}
 }
+
+func TestKeysDoNotCountAsUnchangedAcrossARecovery(t *testing.T) {
+	m := newMemory()
+	m.must(t, &command.KeyCalls{Dir: "etcd", Calls: []*command.KeyCall{{Prepare: true}}})
+	unchanged := func(from uint64) bool { return KeysUnchanged(m, Totals(m), "etcd", []byte("a"), []byte("z"), from) }
+	if !unchanged(100) {
+		t.Error("an empty key space has changed")
+	}
+	if Recover(m, 1000); unchanged(100) || !unchanged(1001) {
+		t.Error("only what follows the recovery is known to be unchanged")
+	}
+}
