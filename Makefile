@@ -218,10 +218,9 @@ bench-scale: ## the processor time of meta's leader and of block repair with 200
 	$(GO) test ./tests/bench/scale/meta -run VirtualTime -count 1 -v -args -sizes 200,2000,20000
 	@for part in tests/bench/scale/*/; do $(GO) run ./$$part || exit; done
 
-# Both clients register a file "rpc.proto"; nothing here looks files up by name.
 bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
-	cd tests/bench/peers && $(GO) build -ldflags '-X google.golang.org/protobuf/reflect/protoregistry.conflictPolicy=ignore' -o $(CURDIR)/bin/bench-peers .
+	cd tests/bench/peers && $(GO) build -o $(CURDIR)/bin/bench-peers .
 	bin/bench-peers -bin bin $(BENCHFLAGS)
 
 clean: down ## stop the local cluster and remove its data and the binaries
