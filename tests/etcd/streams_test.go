@@ -136,7 +136,8 @@ func electionFailsOver(t *testing.T, cl *clientv3.Client) {
 func requireLeader(t *testing.T, c *cluster) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(soon(t)))
 	defer cancel()
-	events := connect(t, c.endpoints...).Watch(ctx, "unchanged", clientv3.WithCreatedNotify())
+	cl := connect(t, c.endpoints[0])
+	events := cl.Watch(ctx, "unchanged", clientv3.WithCreatedNotify())
 	created := <-events
 	must(t, created.Err())
 	for _, node := range []uint64{1, 2, 3} {
@@ -146,5 +147,8 @@ func requireLeader(t *testing.T, c *cluster) {
 	}
 	if r := <-events; !errors.Is(r.Err(), rpctypes.ErrNoLeader) {
 		t.Errorf("got %v, want %v", r.Err(), rpctypes.ErrNoLeader)
+	}
+	if _, err := openRawWatch(ctx, t, cl).Recv(); !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) {
+		t.Errorf("a new stream got %v, want %v", err, rpctypes.ErrNoLeader)
 	}
 }

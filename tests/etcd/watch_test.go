@@ -123,9 +123,10 @@ func watchRequests(t *testing.T, cl *clientv3.Client) {
 	if r := w.want("3 created", "3 canceled"); r.CompactRevision != last {
 		t.Errorf("got the compact revision %d, want %d", r.CompactRevision, last)
 	}
-	w.create(&pb.WatchCreateRequest{Key: []byte("elsewhere"), StartRevision: last, ProgressNotify: true})
+	w.create(&pb.WatchCreateRequest{Key: []byte("elsewhere"), StartRevision: last})
+	w.create(&pb.WatchCreateRequest{Key: []byte("w/quiet"), ProgressNotify: true})
 	must(t, w.CloseSend())
-	w.want("4 created", "4 PUT elsewhere=", "4")
+	w.want("4 created", "4 PUT elsewhere=", "5 created", "5")
 }
 
 func watchFragments(t *testing.T, cl *clientv3.Client) {

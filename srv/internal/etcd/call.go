@@ -82,7 +82,7 @@ func (s *Server) dispatch(c *conn, name string, t transport) (err error) {
 	ctx, uid := context.WithValue(t.Context(), connKey{}, c), uint32(stranger)
 	if !m.public {
 		if ctx, err = s.as(ctx); err != nil {
-			return err
+			return loginError(ctx, err)
 		}
 		who, _ := dc.PrincipalOf(ctx)
 		uid = who.UID

@@ -15,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
+	"missingos/srv/dc/retry"
 )
 
 const (
@@ -50,39 +51,49 @@ type leaderProbe struct {
 func (v *supervisor) run(stream context.Context, serve func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(stream)
 	defer cancel()
-	served := make(chan error, 1)
-	go func() { served <- serve(ctx) }()
-	tick := time.NewTicker(streamCheckEvery)
-	defer tick.Stop()
-	required := metadata.ValueFromIncomingContext(stream, rpctypes.MetadataRequireLeaderKey)
-	needsLeader := slices.Contains(required, rpctypes.MetadataHasLeader)
-	var probe *leaderProbe
-	var probed <-chan struct{}
-	for ask := true; ; {
-		if ask && probed == nil && needsLeader {
-			probe = v.askLeader(ctx)
-			probed = probe.done
+	ended := make(chan error, 3)
+	go func() { ended <- serve(ctx) }()
+	go func() { ended <- v.awaitLossOfRights(ctx) }()
+	if requiresLeader(ctx) {
+		go func() { ended <- v.awaitLossOfLeader(ctx) }()
+	}
+	return <-ended
+}
+
+func requiresLeader(ctx context.Context) bool {
+	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
+	return slices.Contains(values, rpctypes.MetadataHasLeader)
+}
+
+// loginError returns the error for a caller that could not be looked up. That takes a leader too.
+func loginError(ctx context.Context, err error) error {
+	if status.Code(err) == codes.Unavailable && requiresLeader(ctx) {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	return err
+}
+
+func (v *supervisor) awaitLossOfRights(ctx context.Context) error {
+	for retry.Sleep(ctx, streamCheckEvery) {
+		now, err := v.s.as(ctx)
+		if err != nil {
+			return loginError(ctx, err)
 		}
-		select {
-		case err := <-served:
-			return err
-		case <-stream.Done():
-			return status.FromContextError(stream.Err()).Err()
-		case <-probed:
-			if ask, probed = false, nil; probe.leaderless {
-				return rpctypes.ErrGRPCNoLeader
-			}
-		case <-tick.C:
-			ask = true
-			now, err := v.s.as(stream)
-			switch {
-			case status.Code(err) == codes.Unavailable && needsLeader:
-				return rpctypes.ErrGRPCNoLeader
-			case err != nil:
-				return err
-			case identity(now) != identity(ctx): // etcd's clients resume after this code
-				return status.Error(codes.Unavailable, "the user has changed; open the stream again")
-			}
+		if identity(now) != identity(ctx) { // etcd's clients resume after this code
+			return status.Error(codes.Unavailable, "the user has changed; open the stream again")
+		}
+	}
+	return status.FromContextError(ctx.Err()).Err()
+}
+
+func (v *supervisor) awaitLossOfLeader(ctx context.Context) error {
+	for {
+		probe := v.askLeader(ctx)
+		if <-probe.done; probe.leaderless {
+			return rpctypes.ErrGRPCNoLeader
+		}
+		if !retry.Sleep(ctx, streamCheckEvery) {
+			return status.FromContextError(ctx.Err()).Err()
 		}
 	}
 }
