@@ -56,6 +56,8 @@ type transport interface {
 	grpc.ServerStream
 	// receive reads the next request, with memory for it in r. After the last one it returns io.EOF.
 	receive(m proto.Message, r *reservation) error
+	// sendAndWait returns when the response has left this process.
+	sendAndWait(m proto.Message) error
 }
 
 // A call is the stream that the handler of a method gets.
@@ -109,7 +111,7 @@ func (s *Server) dispatch(c *conn, name string, t transport) (err error) {
 	if err != nil {
 		return toStatus(err)
 	}
-	return t.SendMsg(response)
+	return s.respond(ctx, t, uid, response.(proto.Message))
 }
 
 // A reservation is the part of dc.MaxEtcdRequestMemory that one request holds.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/peer"
@@ -36,6 +37,7 @@ const (
 func (s *Server) newGRPCServer() *grpc.Server {
 	return grpc.NewServer(
 		grpc.UnknownServiceHandler(s.serveGRPC), grpc.Creds(connCredentials{insecure.NewCredentials()}),
+		grpc.ForceServerCodecV2(bufferCodec{encoding.GetCodecV2("proto")}),
 		grpc.ConnectionTimeout(dc.EtcdLoginTimeout), grpc.MaxHeaderListSize(dc.MaxEtcdHeaderBytes),
 		grpc.MaxConcurrentStreams(dc.MaxEtcdStreams), grpc.NumStreamWorkers(streamWorkers), grpc.WaitForHandlers(true),
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),

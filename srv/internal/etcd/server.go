@@ -50,10 +50,11 @@ type Member struct {
 
 // A Server is one node's endpoint.
 type Server struct {
-	cfg           Config
-	clusterID     uint64
-	methods       methods
-	calls, memory *admit.Pool
+	cfg       Config
+	clusterID uint64
+	methods   methods
+
+	calls, memory, responses *admit.Pool
 }
 
 // New makes a server, which costs nothing until it serves.
@@ -63,6 +64,7 @@ func New(cfg Config) *Server {
 	s := &Server{
 		cfg: cfg, clusterID: id.Sum64(), methods: methods{},
 		calls: admit.NewPool(dc.MaxEtcdCalls), memory: admit.NewPool(dc.MaxEtcdRequestMemory),
+		responses: admit.NewPool(MaxEtcdResponseMemory),
 	}
 	etcdserverpb.RegisterKVServer(s.methods, kvService{Server: s})
 	etcdserverpb.RegisterClusterServer(s.methods, clusterService{Server: s})

@@ -47,6 +47,13 @@ func (echoLeases) LeaseKeepAlive(stream etcdserverpb.Lease_LeaseKeepAliveServer)
 	}
 }
 
+// LeaseTimeToLive answers with a key whose size is the ID.
+func (echoLeases) LeaseTimeToLive(
+	_ context.Context, r *etcdserverpb.LeaseTimeToLiveRequest,
+) (*etcdserverpb.LeaseTimeToLiveResponse, error) {
+	return &etcdserverpb.LeaseTimeToLiveResponse{Keys: [][]byte{make([]byte, r.ID)}}, nil
+}
+
 // A front is a server without a key space, for what is decided before a call reaches one.
 type front struct {
 	*Server
@@ -77,7 +84,7 @@ func newFront(t *testing.T) *front {
 		t.Fatal(err)
 	}
 	f.address = l.Addr().String()
-	if f.rpc, err = grpc.NewClient(f.address, grpc.WithTransportCredentials(insecure.NewCredentials())); err != nil {
+	if f.rpc, err = dial(f.address); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -95,6 +102,11 @@ func newFront(t *testing.T) *front {
 		}
 	})
 	return f
+}
+
+func dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes))
 }
 
 func (f *front) post(t *testing.T, path string, body io.Reader) *http.Response {
@@ -177,6 +189,30 @@ func TestCallsBeyondTheLimitAreRefused(t *testing.T) {
 	_, err := etcdserverpb.NewAuthClient(f.rpc).AuthStatus(t.Context(), &etcdserverpb.AuthStatusRequest{})
 	if rpctypes.Error(err) != rpctypes.ErrTooManyRequests {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestUnreadResponseHoldsMemory(t *testing.T) {
+	f := newFront(t)
+	free := func() bool {
+		memory := f.responses.ShareOf(frontUID)
+		ok := memory.TryAcquire(MaxEtcdResponseMemory / 2)
+		if ok {
+			memory.Release(MaxEtcdResponseMemory / 2)
+		}
+		return ok
+	}
+	stream, err := f.rpc.NewStream(t.Context(), &grpc.StreamDesc{}, etcdserverpb.Lease_LeaseTimeToLive_FullMethodName)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream.SendMsg(&etcdserverpb.LeaseTimeToLiveRequest{ID: dc.MiB})
+	if _, err := stream.Header(); err != nil || free() {
+		t.Fatalf("the response is unread and holds no memory; error %v", err)
+	}
+	var response etcdserverpb.LeaseTimeToLiveResponse
+	if err := stream.RecvMsg(&response); err != nil || len(response.Keys[0]) != dc.MiB || !free() {
+		t.Errorf("the response is wrong or still holds memory; error %v", err)
 	}
 }
 
