@@ -1,6 +1,7 @@
 package lock_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -112,6 +113,18 @@ func TestAWritingTxnReadsAnEarlierRevision(t *testing.T) {
 		_, err = keys.Range(root, &command.KeyRangeRequest{Key: key, Revision: int64(old.Version)})
 		if totals, _ := n.Totals(root); !errors.Is(err, dc.KeyCompacted) || totals.Compacted != 0 {
 			t.Errorf("after a compaction the read gives %v, and /dc/lock is compacted to %d", err, totals.Compacted)
+		}
+	})
+}
+
+func TestAUsersWatchGetsKeysThatAreTooLongForAName(t *testing.T) {
+	inLeaseWorld(t, func(t *testing.T, w leaseWorld) {
+		key := bytes.Repeat([]byte("k"), dc.MaxNameBytes+1)
+		put, err := w.keys.Put(w.as(1000), &command.KeyPutRequest{Key: key})
+		w.check(err)
+		page, err := w.keys.Events(w.as(1000), key, nil, put.Revision, put.Revision)
+		if w.check(err); len(page.Events) != 1 {
+			t.Errorf("the events are %v", page.Events)
 		}
 	})
 }

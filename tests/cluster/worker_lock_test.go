@@ -23,6 +23,7 @@ func init() {
 		f.locks(t)
 		f.rowLocks(t)
 		f.policy(t)
+		f.keys(t)
 		f.sessions(t)
 	}}
 }
@@ -196,6 +197,42 @@ func (f *workerLocks) policy(t *testing.T) {
 		{"above it", alice, dcpb.Lock_Watch_FullMethodName, &dcpb.LockWatchRequest{Path: "lk"}, refused},
 	})
 	f.batch(t, "lk/pay")
+}
+
+// keys checks the modes and the policy for each call of a batch.
+func (f *workerLocks) keys(t *testing.T) {
+	l := client.NewLock(f.c.Client(1))
+	defer l.Close(t.Context())
+	if err := l.KeySpace("keys").Prepare(f.on(t, dc.System(1))); err != nil {
+		t.Fatal(err)
+	}
+	for name, mode := range map[string]uint32{"public": 0o644, "secret": 0o600, "a%2Fpay": 0o644} {
+		made(l.Put(f.on(t, f.bob), "keys/"+name, client.LockPut{Mode: mode}))(t)
+	}
+	f.deny(t, "deny user:alice read,write /dc/lock/keys/a%2Fpay")
+	get := func(key, end string) *command.KeyCall {
+		r := &command.KeyRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
+		return &command.KeyCall{Op: &command.KeyRequestOp{RequestRange: r}}
+	}
+	put := &command.KeyRequestOp{RequestPut: &command.KeyPutRequest{Key: []byte("a/pay")}}
+	compare := &command.KeyTxnRequest{Compare: []*command.KeyCompare{{Key: []byte("a/pay")}}}
+	calls := []*command.KeyCall{
+		get("public", ""), get("secret", ""), get("a/pay", ""), get("a", "z"),
+		{Op: put},
+		{Op: &command.KeyRequestOp{RequestTxn: compare}},
+		{Compact: new(int64(1))},
+		{Prepare: true},
+	}
+	for _, readOnly := range []bool{false, true} {
+		request := &dcpb.LockKeysRequest{Dir: "keys", Calls: calls, ReadOnly: readOnly}
+		got := made(f.call(t, f.alice, f.group, dcpb.Lock_Keys_FullMethodName, request))(t).(*dcpb.LockKeysReply)
+		for i := range calls {
+			o := got.Outcomes[i]
+			if i == 0 && o.Refusal != nil || i > 0 && dc.Kind(o.Refusal.GetKind()) != dc.Denied {
+				t.Errorf("call %d to a key space gives %v", i, o)
+			}
+		}
+	}
 }
 
 func (f *workerLocks) sessions(t *testing.T) {
