@@ -20,7 +20,11 @@ func (k *KeySpace) leaseCall(
 			Header: h, Dir: k.dir, Id: r.Id, TtlSeconds: r.TtlSeconds, Keys: r.Keys, Ids: r.Ids,
 		})
 	}
-	return lockCall(ctx, k.lock, mutate, call)
+	reply, err := lockCall(ctx, k.lock, mutate, call)
+	if err != nil {
+		return nil, keyCallFailure(err)
+	}
+	return reply, nil
 }
 
 // Grant makes a lease, which only the caller and root can use. The id 0 has one chosen; one in use is dc.Exists.

@@ -67,7 +67,7 @@ func (s *Service) changeLease(
 	if err != nil {
 		return nil, err
 	}
-	res, err := t.do(ctx, rpc.RequestID(r.Header), op)
+	res, err := t.proposeLease(ctx, rpc.RequestID(r.Header), lock.Command(op), r.Id)
 	if err != nil {
 		return nil, err
 	}

@@ -188,7 +188,7 @@ func (t *term) loadLeases() bool {
 func (t *term) expireLease(ctx context.Context, c *command.KeyLeaseRevoke) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
-		_, err := t.do(attempt, t.replica.NewID(), c)
+		_, err := t.proposeLease(attempt, t.replica.NewID(), lock.Command(c), c.Id)
 		cancel()
 		if err == nil || errors.Is(err, dc.KeyLeaseNotFound) || !retry.Sleep(ctx, retryAfter) {
 			return

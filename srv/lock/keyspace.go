@@ -96,15 +96,7 @@ func (t *term) writeKeys(ctx context.Context, id dc.RequestID, c *command.KeyCal
 	if c.SizeVT() > dc.MaxBatchBytes || slices.ContainsFunc(c.Calls, (*command.KeyCall).Scans) {
 		slots = heavyKeySlots
 	}
-	cmd := lock.Command(c)
-	f := footprintOf(cmd)
-	f.Queue = func(ctx context.Context) (func(), error) {
-		if err := t.keyCommands.Acquire(ctx, slots); err != nil {
-			return nil, dc.Errorf(dc.KindOf(err), opKeys, c.Dir, "too many changes of keys are under way: %w", err)
-		}
-		return func() { t.keyCommands.Release(slots) }, nil
-	}
-	res, err := t.propose(ctx, id, cmd, f)
+	res, err := t.proposeKeys(ctx, id, lock.Command(c), slots)
 	if err != nil {
 		return nil, err
 	}
@@ -200,4 +192,33 @@ func (s *Service) checkKeys(_ context.Context, c *guard.Call, r *dcpb.LockKeysRe
 		return err
 	})
 	return nil
+}
+
+// proposeKeys proposes a command about keys once it has that many of the slots for those.
+func (t *term) proposeKeys(
+	ctx context.Context, id dc.RequestID, cmd *command.LockCommand, slots int64,
+) (*command.LockResult, error) {
+	f := footprintOf(cmd)
+	f.Queue = func(ctx context.Context) (func(), error) {
+		if err := t.keyCommands.Acquire(ctx, slots); err != nil {
+			return nil, dc.Errorf(dc.KindOf(err), opKeys, "", "too many changes of keys are under way: %w", err)
+		}
+		return func() { t.keyCommands.Release(slots) }, nil
+	}
+	return t.propose(ctx, id, cmd, f)
+}
+
+// proposeLease proposes the grant or the end of a lease. The end of one with many keys counts as heavy.
+func (t *term) proposeLease(ctx context.Context, id dc.RequestID, cmd *command.LockCommand, lease int64) (
+	*command.LockResult, error,
+) {
+	const manyKeys = 100
+	slots := int64(1)
+	_ = t.replica.Local(func(rd storage.Reader) error { // the proposal fails for the same reason
+		if l := lock.Lease(rd, lease); l.GetKeys() > manyKeys || l.GetBytes() > dc.MaxBatchBytes {
+			slots = heavyKeySlots
+		}
+		return nil
+	})
+	return t.proposeKeys(ctx, id, cmd, slots)
 }

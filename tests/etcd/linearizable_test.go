@@ -95,11 +95,15 @@ func (c change) do(ctx context.Context, cl *clientv3.Client) (before register, r
 	return before, revision, nil
 }
 
+// unknownPerRound bounds the time of the check, which is exponential in the unknown outcomes of a key.
+const unknownPerRound = 9
+
 // A recorder keeps the history of several clients.
 type recorder struct {
 	t        *testing.T
 	began    time.Time
 	answered atomic.Int64
+	unknown  atomic.Int64
 	round    atomic.Int64 // is a part of each key, so that few unknown outcomes share one
 	latest   atomic.Int64 // a revision that has been answered
 
@@ -129,7 +133,10 @@ func (r *recorder) work(ctx context.Context, id int, cl *clientv3.Client) {
 			continue
 		case err != nil:
 			op.Return = math.MaxInt64
-			time.Sleep(200 * time.Millisecond) // every unknown outcome makes the check longer
+			if r.unknown.Add(1)%unknownPerRound == 0 {
+				r.round.Add(1)
+			}
+			time.Sleep(200 * time.Millisecond)
 		case revision < least:
 			r.t.Errorf("%+v is answered with revision %d after another with %d", c, revision, least)
 		default:
@@ -163,7 +170,6 @@ func TestHistoriesAreLinearizableWhileLeadersAreKilled(t *testing.T) {
 		clients.Go(func() { r.work(ctx, id, cl) })
 	}
 	for node := 1; node <= 3; node++ { // the leader is among them
-		r.round.Add(1)
 		r.awaitProgress()
 		c.Run(t, "local", "kill", strconv.Itoa(node))
 		r.awaitProgress()

@@ -188,7 +188,7 @@ func manyWatches(t *testing.T, cl *clientv3.Client) {
 
 // watchWhileLeadersDie counts on versions: each put that was applied raises the key's by one.
 func watchWhileLeadersDie(t *testing.T, c *cluster) {
-	ctx, stop := context.WithCancel(soon(t))
+	ctx, stop := context.WithTimeout(t.Context(), 3*timeout)
 	cl := connect(t, c.endpoints...)
 	events := cl.Watch(ctx, "counter", clientv3.WithRev(putAll(t, cl, "counter", "")))
 	lease, err := cl.Grant(ctx, 600)

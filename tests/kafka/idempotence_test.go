@@ -43,7 +43,9 @@ func (c *lossyConn) Read(p []byte) (int, error) {
 // Every node is a broker and may lead groups, and each is killed in turn.
 func TestAnIdempotentProducersMessagesArriveOnceAndInOrder(t *testing.T) {
 	const partitions = 3
-	c, ctx, lose := start(t), soon(t), make(chan chan struct{})
+	c, lose := start(t), make(chan chan struct{})
+	ctx, cancel := context.WithTimeout(t.Context(), 3*timeout)
+	defer cancel()
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err != nil {

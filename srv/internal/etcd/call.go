@@ -63,14 +63,17 @@ type transport interface {
 // A call is the stream that the handler of a method gets.
 type call struct {
 	transport
-	ctx    context.Context
-	memory admit.Share
+	s   *Server
+	ctx context.Context
+	uid uint32
 }
+
+func (c *call) SendMsg(m any) error { return c.s.respond(c.transport, c.uid, m.(proto.Message)) }
 
 func (c *call) Context() context.Context { return c.ctx }
 
 func (c *call) RecvMsg(m any) error {
-	r := reservation{memory: c.memory}
+	r := reservation{memory: c.s.memory.ShareOf(c.uid)}
 	defer r.release()
 	return c.receive(m.(proto.Message), &r)
 }
@@ -95,7 +98,7 @@ func (s *Server) dispatch(c *conn, name string, t transport) (err error) {
 	}
 	defer calls.Release(1)
 	if m.stream != nil {
-		return toStatus(m.stream(m.service, &call{t, ctx, s.memory.ShareOf(uid)}))
+		return toStatus(m.stream(m.service, &call{t, s, ctx, uid}))
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
@@ -111,7 +114,7 @@ func (s *Server) dispatch(c *conn, name string, t transport) (err error) {
 	if err != nil {
 		return toStatus(err)
 	}
-	return s.respond(ctx, t, uid, response.(proto.Message))
+	return s.respond(t, uid, response.(proto.Message))
 }
 
 // A reservation is the part of dc.MaxEtcdRequestMemory that one request holds.

@@ -1,7 +1,6 @@
 package etcd
 
 import (
-	"context"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -12,21 +11,18 @@ import (
 	"missingos/srv/dc"
 )
 
-// MaxEtcdResponseMemory bounds the large responses that clients have not read yet. One user gets half of it.
-const MaxEtcdResponseMemory = 256 * dc.MiB
-
 // responseCopies is how many times a response is in memory: decoded, and encoded.
 const responseCopies = 2
 
-// respond sends the response of a call that is no stream. A large one holds memory until the client has read it, so
-// that clients which ask without reading cannot fill the node.
-func (s *Server) respond(ctx context.Context, t transport, uid uint32, response proto.Message) error {
+// respond sends a response. A large one holds memory until the client has read it, so that clients which ask without
+// reading cannot fill the node. It does not wait for that memory, since it would take as much meanwhile.
+func (s *Server) respond(t transport, uid uint32, response proto.Message) error {
 	size := int64(proto.Size(response))
 	if size <= streamWindowBytes {
 		return t.SendMsg(response)
 	}
-	memory, weight := s.responses.ShareOf(uid), min(responseCopies*size, MaxEtcdResponseMemory/2)
-	if memory.Acquire(ctx, weight) != nil {
+	memory, weight := s.responses.ShareOf(uid), min(responseCopies*size, dc.MaxEtcdResponseMemory/2)
+	if !memory.TryAcquire(weight) {
 		return rpctypes.ErrGRPCTimeout // and no refusal, because a change has been made by now
 	}
 	defer memory.Release(weight)

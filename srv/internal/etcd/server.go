@@ -64,7 +64,7 @@ func New(cfg Config) *Server {
 	s := &Server{
 		cfg: cfg, clusterID: id.Sum64(), methods: methods{},
 		calls: admit.NewPool(dc.MaxEtcdCalls), memory: admit.NewPool(dc.MaxEtcdRequestMemory),
-		responses: admit.NewPool(MaxEtcdResponseMemory),
+		responses: admit.NewPool(dc.MaxEtcdResponseMemory),
 	}
 	etcdserverpb.RegisterKVServer(s.methods, kvService{Server: s})
 	etcdserverpb.RegisterClusterServer(s.methods, clusterService{Server: s})
@@ -72,6 +72,7 @@ func New(cfg Config) *Server {
 	etcdserverpb.RegisterAuthServer(s.methods, authService{Server: s})
 	s.registerStreams(s.methods)
 	grpc_health_v1.RegisterHealthServer(s.methods, health.NewServer())
+	delete(s.methods, grpc_health_v1.Health_Watch_FullMethodName) // it needs no login, and would keep its request
 	return s
 }
 

@@ -196,9 +196,9 @@ func TestUnreadResponseHoldsMemory(t *testing.T) {
 	f := newFront(t)
 	free := func() bool {
 		memory := f.responses.ShareOf(frontUID)
-		ok := memory.TryAcquire(MaxEtcdResponseMemory / 2)
+		ok := memory.TryAcquire(dc.MaxEtcdResponseMemory / 2)
 		if ok {
-			memory.Release(MaxEtcdResponseMemory / 2)
+			memory.Release(dc.MaxEtcdResponseMemory / 2)
 		}
 		return ok
 	}

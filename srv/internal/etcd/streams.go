@@ -16,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/retry"
+	"missingos/srv/internal/admit"
 )
 
 const (
@@ -29,7 +30,9 @@ const (
 func (s *Server) registerStreams(r grpc.ServiceRegistrar) {
 	v := &supervisor{s: s}
 	etcdserverpb.RegisterLeaseServer(r, &leaseServer{supervisor: v})
-	etcdserverpb.RegisterWatchServer(r, &watchServer{supervisor: v, feeds: map[string]*feed{}})
+	etcdserverpb.RegisterWatchServer(r, &watchServer{
+		supervisor: v, feeds: map[string]*feed{}, watches: admit.NewPool(dc.MaxEtcdWatches),
+	})
 }
 
 // A supervisor ends streams whose caller has lost its rights, or that require a leader when there is none.

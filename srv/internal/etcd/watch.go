@@ -8,7 +8,6 @@ import (
 	"io"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/admit"
 )
 
 const (
@@ -30,7 +30,7 @@ const (
 type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*supervisor
-	watches atomic.Int64
+	watches *admit.Pool
 
 	mu    sync.Mutex
 	feeds map[string]*feed // by the identity of their principal
@@ -56,7 +56,8 @@ type watchStream struct {
 	*watchServer
 	out     etcdserverpb.Watch_WatchServer
 	box     mailbox
-	feed    *feed // from the first watch on
+	slots   admit.Share // one for each watch
+	feed    *feed       // from the first watch on
 	byID    map[int64]*watch
 	nextID  int64
 	ticker  *time.Ticker // from the first watch with progress_notify on
@@ -67,7 +68,8 @@ type watchStream struct {
 
 func (ws *watchServer) Watch(out etcdserverpb.Watch_WatchServer) error {
 	return ws.run(out.Context(), func(ctx context.Context) error {
-		st := &watchStream{watchServer: ws, out: out, byID: map[int64]*watch{}}
+		who, _ := dc.PrincipalOf(ctx)
+		st := &watchStream{watchServer: ws, out: out, slots: ws.watches.ShareOf(who.UID), byID: map[int64]*watch{}}
 		st.box.woken = make(chan struct{}, 1)
 		defer st.close()
 		return st.serve(ctx)
@@ -123,7 +125,7 @@ func (st *watchStream) end(w *watch) {
 	w.ended = true
 	st.feed.leave(w)
 	delete(st.byID, w.id)
-	st.watches.Add(-1)
+	st.slots.Release(1)
 }
 
 func (st *watchStream) handle(ctx context.Context, r *etcdserverpb.WatchRequest) error {
@@ -151,8 +153,6 @@ func (st *watchStream) refusal(r *etcdserverpb.WatchCreateRequest, key []byte) s
 		return "the watch ID -1 is reserved"
 	case max(len(key), len(r.RangeEnd)-1) > dc.MaxKeySpaceKeyBytes:
 		return fmt.Sprintf("the key exceeds the limit of %d bytes (MaxKeySpaceKeyBytes)", dc.MaxKeySpaceKeyBytes)
-	case st.watches.Load() >= dc.MaxEtcdWatches:
-		return fmt.Sprintf("this node has %d watches, the limit (MaxEtcdWatches)", dc.MaxEtcdWatches)
 	}
 	return ""
 }
@@ -180,6 +180,9 @@ func (st *watchStream) create(ctx context.Context, r *etcdserverpb.WatchCreateRe
 	} else if err != nil {
 		return toStatus(err)
 	}
+	if !st.slots.TryAcquire(1) {
+		return st.refuse(checked.Revision, "this node or this user has too many watches (MaxEtcdWatches)")
+	}
 	w := &watch{
 		id: st.newID(r.WatchId), key: key, end: r.RangeEnd, start: checked.Through + 1, next: checked.Through + 1,
 		prevKV: r.PrevKv, fragment: r.Fragment, notify: r.ProgressNotify, mailbox: &st.box,
@@ -193,7 +196,6 @@ func (st *watchStream) create(ctx context.Context, r *etcdserverpb.WatchCreateRe
 		st.ticker = time.NewTicker(notifyEvery)
 	}
 	st.byID[w.id] = w
-	st.watches.Add(1)
 	err = st.out.Send(&etcdserverpb.WatchResponse{Header: st.s.header(checked.Revision), WatchId: w.id, Created: true})
 	switch {
 	case err != nil:

@@ -92,7 +92,7 @@ func (f *Frontend) caller(c credential) *Caller {
 // Password authenticates a user with the leader of meta, and audits the outcome. A refusal is of kind dc.Denied, comes
 // after a delay, and may be shown to the client.
 func (f *Frontend) Password(ctx context.Context, user, password string) (*Caller, error) {
-	return f.login(ctx, user, account.PasswordHash(password), nil)
+	return f.login(ctx, user, account.PasswordHash(password), refusalDelay, nil)
 }
 
 // Certificate is [Frontend.Password] for a client that has proved in a TLS handshake that it has the key of c. The
@@ -102,11 +102,13 @@ func (f *Frontend) Certificate(ctx context.Context, c *x509.Certificate) (*Calle
 	if now := f.env.Now(); now.Before(c.NotBefore) || now.After(c.NotAfter) {
 		refusal = dc.Errorf(dc.Denied, "", "", "the certificate has expired, or is not valid yet")
 	}
-	return f.login(ctx, c.Subject.CommonName, account.CertificateHash(c.Raw), refusal)
+	return f.login(ctx, c.Subject.CommonName, account.CertificateHash(c.Raw), 0, refusal) // it cannot be guessed
 }
 
-// login asks the leader unless there is a refusal already.
-func (f *Frontend) login(ctx context.Context, user string, hash []byte, refusal error) (_ *Caller, err error) {
+// login asks the leader unless there is a refusal already. A refusal keeps its slot for the time penalty.
+func (f *Frontend) login(ctx context.Context, user string, hash []byte, penalty time.Duration, refusal error) (
+	_ *Caller, err error,
+) {
 	if policy.CheckName(user) != nil { // no user has it, and it may be a password or no UTF-8
 		user = "?"
 	}
@@ -125,7 +127,7 @@ func (f *Frontend) login(ctx context.Context, user string, hash []byte, refusal 
 		event.Who = dc.Principal{Node: f.env.Node, UID: nobody, Via: &dc.Delegation{Anonymous: true}}
 		event.Result = v.refusal.Error()
 		f.env.Audit(event)
-		time.AfterFunc(refusalDelay, func() { <-slots }) // also if the client leaves
+		time.AfterFunc(penalty, func() { <-slots }) // also if the client leaves
 		retry.Sleep(ctx, refusalDelay)
 		return nil, v.refusal
 	}

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -304,6 +305,11 @@ func (s *stage) rename(c *command.LockRename) (*command.LockResult, error) {
 	if err != nil {
 		return nil, err
 	}
+	for _, m := range moves {
+		if len(c.To)+len(m.path)-len(c.From) > maxMovedPathBytes {
+			return nil, dc.Errorf(dc.NameTooLong, op, c.From, "a path below it would exceed %d bytes", maxMovedPathBytes)
+		}
+	}
 	if to != nil {
 		s.drop(c.To, to)
 	}
@@ -312,6 +318,9 @@ func (s *stage) rename(c *command.LockRename) (*command.LockResult, error) {
 	}
 	return &command.LockResult{Version: s.state.Revision}, nil
 }
+
+// maxMovedPathBytes leaves room for the rest of a row's key.
+const maxMovedPathBytes = storage.MaxRowKeyBytes - 16
 
 type moved struct {
 	path string

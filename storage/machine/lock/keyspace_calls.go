@@ -61,7 +61,8 @@ func (s *stage) keys(c *command.KeyCalls) *command.LockResult {
 			decode(totals, s.state)
 		}
 		s.reset()
-		if res.Keys = append(res.Keys, o); k.full() || s.state.HistoryBytes >= full {
+		res.Keys = append(res.Keys, o)
+		if k.full() || s.state.HistoryBytes >= full || len(DeferredRanges(o.Response)) > 0 { // those can be large
 			break
 		}
 	}
@@ -316,6 +317,11 @@ func (k *keyRun) put(p *command.KeyPutRequest) (*command.KeyPutResponse, error) 
 			return nil, err
 		}
 	}
+	if p.Lease != 0 && f != nil { // the end of the lease will remove it
+		if err := k.who.CheckRemove(opKeys, "/dc/lock/"+path, Perm(k.d), Perm(f)); err != nil {
+			return nil, err
+		}
+	}
 	s.noteRead(path, f)
 	out, before := &command.KeyPutResponse{}, s.noted[path]
 	value, lease := p.Value, p.Lease
@@ -331,7 +337,7 @@ func (k *keyRun) put(p *command.KeyPutRequest) (*command.KeyPutResponse, error) 
 	} else if p.PrevKv {
 		out.PrevKv = k.replied(keyValue(p.Key, before))
 	}
-	k.call.work++
+	k.call.work += 1 + len(before.GetValue())/dc.KiB
 	_, err := s.writeKey(opKeys, path, f, value, lease)
 	out.Revision = k.revision()
 	return out, cmp.Or(err, s.keyChanges.check(opKeys))

@@ -102,7 +102,13 @@ func (k *keyRun) scan(key, end []byte, rev uint64, visit func(*keyEntry) error) 
 	if err := k.checkDirs(rev, dc.MaySearch|dc.MayRead); err != nil || !command.KeyInRange(key, key, end) {
 		return err
 	}
+	if k.s != nil {
+		k.call.work += int(k.s.keyChanges.keys) // the scan passes over the rows that this call has deleted
+	}
 	others, err := k.unindexed(key, end, rev)
+	if err == nil {
+		err = k.checkCost(0)
+	}
 	if err != nil {
 		return err
 	}

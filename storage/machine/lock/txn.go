@@ -145,6 +145,8 @@ func (s *stage) txnList(op string, who dc.Principal, o *command.LockTxnOp, f *co
 		return nil
 	case !f.Dir:
 		return dc.Errorf(dc.NotDir, op, o.Path, "")
+	case f.KeySpace: // it could pass over any number of keys that are too long for a name
+		return dc.Errorf(dc.Unsupported, op, o.Path, "a transaction cannot list etcd's keys; read a range of them")
 	}
 	limit := dc.MaxLockTxnReads + 1 // one more than there may be is found out by the caller
 	if o.Limit > 0 {
