@@ -42,7 +42,7 @@ func withPartitions(t *testing.T, test func(p *partitioned)) {
 		p.set(func(s *client.TopicSettings) { s.Partitions = 16 })
 		test(p)
 		p.releaseFetched()
-		if !p.fetchMemory.TryAcquire(dc.MaxKafkaFetchMemory / 2) ||
+		if !p.fetchMemory.TryAcquire(dc.MaxKafkaFetchMemory/2) ||
 			!p.decompressionMemory.TryAcquire(dc.MaxKafkaDecompressionMemory) {
 			t.Error("memory was not given back")
 		}
