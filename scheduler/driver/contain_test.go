@@ -298,5 +298,11 @@ func TestHostTaskFindsOnlyProcessesOfTasksWithoutASandbox(t *testing.T) {
 				r.Errorf("process %d: got %v", pid, got)
 			}
 		}
+		pid := uint32(p.pids()[0])
+		r.restart(func() { // the mount is served for a moment after the driver has closed
+			if got := r.HostTask(pid, all); got != task {
+				r.Errorf("after Close: got %v", got)
+			}
+		})
 	})
 }

@@ -37,7 +37,8 @@ func (d *Driver) HostTask(pid uint32, matters func(*Task) bool) *Task {
 	// A shim adopts orphans, so no process of its task can leave its descendants.
 	for at, steps := self, 0; at.parent > 1 && steps < maxAncestors; steps++ {
 		for _, p := range candidates {
-			if p.shim.PID == at.parent && p.ShimPID() == at.parent {
+			// A closed driver has no pidfd, while the mount is still served.
+			if p.shim.PID == at.parent && (p.ShimPID() == at.parent || startTime(at.parent) == p.shim.Start) {
 				return p.Task()
 			}
 		}

@@ -58,6 +58,9 @@ func (p *Process) redirect(root string, kept ...string) {
 		if pattern == "" {
 			continue
 		}
+		if s.FromSbatch() && strings.Contains(path.Dir(pattern), "%") { // submitit makes it after sbatch has returned
+			steps = append(steps, fmt.Sprintf("{ [ -d %[1]s ] || mkdir -p %[1]s; }", file(path.Dir(pattern))))
+		}
 		if !s.Append && pattern != os.DevNull {
 			steps = append(steps, "true >"+file(pattern))
 		}
