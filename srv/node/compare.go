@@ -7,6 +7,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -17,6 +18,8 @@ const (
 	compareLook         = 64               // looks for groups that are due, in a period
 	compareAgain        = 10 * time.Second // after replicas were found to differ: are they right now?
 	compareHops         = 4                // leaders asked for one comparison
+
+	comparePause = 200 * time.Millisecond // before the leader is looked for again
 )
 
 // compare has the groups that this node leads compare their replicas' content, one group at a time, as long as there is something new to compare.
@@ -59,15 +62,33 @@ func (m *member) comparisonDue(period time.Duration) bool {
 	return time.Since(last) >= period+period*time.Duration(m.id%compareLook)/compareLook/8 && m.group.Status().Applied > index
 }
 
-// compareOn has the leader of a group compare, wherever it is.
+// compareOn has the leader of a group compare, wherever it is. If the group has none or loses it, the next one is asked,
+// for as long as any other call would wait.
 func (n *Node) compareOn(ctx context.Context, g dc.GroupID) (*consensus.Compared, error) {
+	var giveUp time.Time
+	for try := 0; ; try++ {
+		c, err := n.compareOnce(ctx, g, try)
+		if kind := dc.KindOf(err); err == nil || kind != dc.NotLeader && kind != dc.Unavailable {
+			return c, err
+		}
+		if try == 0 {
+			giveUp = time.Now().Add(dc.OpTimeout)
+		}
+		if time.Now().After(giveUp) || !retry.Sleep(ctx, comparePause) {
+			return nil, err
+		}
+	}
+}
+
+// compareOnce follows the hints to the leader. A node without a replica begins at another one with each try.
+func (n *Node) compareOnce(ctx context.Context, g dc.GroupID, try int) (*consensus.Compared, error) {
 	m, ok := n.replicas.member(g)
 	leader := dc.NodeID(0)
 	switch rec, known := n.directory.group(g); {
 	case ok:
 		leader, _ = m.group.Leader()
 	case known && len(rec.Nodes) > 0:
-		leader = dc.NodeID(rec.Nodes[0])
+		leader = dc.NodeID(rec.Nodes[try%len(rec.Nodes)])
 	case !known:
 		return nil, dc.Errorf(dc.NotFound, "compare", g.String(), "there is no such group")
 	}
@@ -76,8 +97,7 @@ func (n *Node) compareOn(ctx context.Context, g dc.GroupID) (*consensus.Compared
 		var c *consensus.Compared
 		switch {
 		case leader == 0:
-			return nil, errors.Join(err, dc.Errorf(dc.Unavailable, "compare", g.String(),
-				"the group has no leader now"))
+			return nil, dc.Errorf(dc.Unavailable, "compare", g.String(), "the group has no leader now")
 		case leader == n.id.Node && ok:
 			c, err = m.group.Compare(ctx)
 		default:

@@ -38,3 +38,24 @@ func TestAReplicaThatDiffersIsFoundUnasked(t *testing.T) {
 		}
 	})
 }
+
+func TestAComparisonWaitsForTheNextLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3)
+		old := c.leaderOf(t, "meta")
+		cc, err := c.dialAdmin(c.nodes[old%3])
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cc.Close()
+		c.Kill(old)
+		q := &dcpb.AdminCompareGroupRequest{Header: &dcpb.Header{}, Group: uint64(dc.MetaGroup)}
+		if _, err := dcpb.NewAdminClient(cc).CompareGroup(t.Context(), q); err != nil {
+			t.Fatal(err)
+		}
+		c.Kill((old+1)%3 + 1)
+		if _, err := dcpb.NewAdminClient(cc).CompareGroup(t.Context(), q); err == nil {
+			t.Fatal("one of three replicas has made a comparison")
+		}
+	})
+}
