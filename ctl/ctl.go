@@ -67,7 +67,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 func Commands() []*Command {
 	return slices.Concat(
 		endingWithin(printGrace, clusterCommands()...),
-		nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
+		nodeCommands(), diskCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),

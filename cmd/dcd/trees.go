@@ -10,5 +10,6 @@ func treeFlags(f *flags) *builtin.Settings {
 	webFlags(f, &s.Web)
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
 	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
+	f.Func("store", "a further disk for blocks, as DIR[,DIR...]; may be repeated", s.Disks.Add)
 	return s
 }

@@ -49,7 +49,8 @@ flags of run:
   --otlp URL             export traces to this OTLP/HTTP collector, such as http://collector:4318
   --label KEY=VALUE      set a label; may be repeated. Replicas are spread over "zone" and "rack"
   --reserve SIZE         disk space to keep free, such as 500M (default: 5% of the disk)
-  --store-size SIZE      disk space that blocks of files may use (default: all but the reserve)
+  --store DIR            a further disk for blocks of files; may be repeated. See "dcctl help disk"
+  --store-size SIZE      space that blocks of files may use on each disk (default: all but the reserve)
   --dead-after TIME      how long a node may be silent before its replicas are replaced (default 5m)
   --session-ttl TIME     how long this node keeps its locks while it is silent, 3s to 5m (default 10s)
   --cert-lifetime TIME   how long this node's certificates last; they renew by themselves (default 720h)

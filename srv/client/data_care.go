@@ -250,6 +250,19 @@ func (d *Data) Care(ctx context.Context) (*dcpb.DataCareReply, error) {
 	return all[0], nil
 }
 
+// ReportLoss has all data groups look for the copies that this node no longer has.
+func (d *Data) ReportLoss(ctx context.Context) error {
+	if _, err := d.first().state(ctx, false); err != nil {
+		return err
+	}
+	return d.each(0, d.places.count(), func(g *dataGroup) error {
+		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+			_, err := s.Care(ctx, &dcpb.DataCareRequest{Header: h, Lost: true})
+			return err
+		})
+	})
+}
+
 // addCare adds one group's care to a sum, which is as old as its oldest count.
 func addCare(sum, c *dcpb.DataCareReply) {
 	sum.Blocks, sum.Bytes, sum.Lost, sum.Short = sum.Blocks+c.Blocks, sum.Bytes+c.Bytes, sum.Lost+c.Lost, sum.Short+c.Short

@@ -26,10 +26,24 @@ const (
 	collectBetween = 20 * time.Millisecond // between pages, so that a collection is no burden
 )
 
+// A blockStore is a block.Store or a block.Set.
+type blockStore interface {
+	PutBlock(file.BlockPut) error
+	Sync() error
+	Read(id file.BlockID, off int64, dst []byte) (int, error)
+	ReadSummed(id file.BlockID, off int64, dst []byte) (int, file.Sums, error)
+	Verify(file.BlockID) error
+	Size(file.BlockID) (int, bool)
+	Info(file.BlockID) (file.Ino, time.Time, bool)
+	Blocks() []file.BlockID
+	Delete([]file.BlockID) error
+	Stats() block.Stats
+}
+
 // Blocks serves this node's block store to the other nodes.
 type Blocks struct {
 	dcpb.UnimplementedBlockServer
-	store  *block.Store
+	store  blockStore
 	puts   chan struct{}
 	passes chan struct{}
 	opened time.Time
@@ -43,7 +57,12 @@ type Blocks struct {
 var _ dcpb.BlockServer = (*Blocks)(nil)
 
 // NewBlocks makes the block service of a store, which the caller closes after the node has stopped serving.
-func NewBlocks(store *block.Store) *Blocks {
+func NewBlocks(store *block.Store) *Blocks { return newBlocks(store) }
+
+// NewBlocksOfSet is [NewBlocks] for a node's disks.
+func NewBlocksOfSet(set *block.Set) *Blocks { return newBlocks(set) }
+
+func newBlocks(store blockStore) *Blocks {
 	return &Blocks{
 		store: store, puts: make(chan struct{}, maxPuts), passes: make(chan struct{}, maxPasses), opened: time.Now(),
 		retain: func(file.BlockID) bool { return false },
@@ -147,6 +166,9 @@ func (b *Blocks) Space(context.Context, *dcpb.BlockSpaceRequest) (*dcpb.BlockSpa
 	st := b.store.Stats()
 	return &dcpb.BlockSpaceReply{Free: st.Free, Total: st.Total, Blocks: int64(st.Blocks), Used: st.Bytes}, nil
 }
+
+// Stats tells what the store holds.
+func (b *Blocks) Stats() block.Stats { return b.store.Stats() }
 
 // Holder tells what the metadata know of this node's blocks. client.Data is one.
 type Holder interface {

@@ -138,6 +138,9 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 	if c == nil {
 		return nil, dc.Errorf(dc.Unsupported, "data status", "", "the replication manager is not running on this node")
 	}
+	if q.Lost {
+		c.Recheck()
+	}
 	out := c.Status(!q.NoRecount)
 	out.Leader = uint64(rpc.Principal(q.Header).Node)
 	return out, nil

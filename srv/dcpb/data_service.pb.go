@@ -5540,6 +5540,7 @@ type DataCareRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	NoRecount     bool                   `protobuf:"varint,2,opt,name=no_recount,json=noRecount,proto3" json:"no_recount,omitempty"` // tell the last count however old it is, and start no new one
+	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"`                            // the caller has lost blocks, so a scan is due however recent the last one is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5584,6 +5585,13 @@ func (x *DataCareRequest) GetHeader() *Header {
 func (x *DataCareRequest) GetNoRecount() bool {
 	if x != nil {
 		return x.NoRecount
+	}
+	return false
+}
+
+func (x *DataCareRequest) GetLost() bool {
+	if x != nil {
+		return x.Lost
 	}
 	return false
 }
@@ -8683,11 +8691,12 @@ const file_data_service_proto_rawDesc = "" +
 	"\aDataBad\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\"\x0e\n" +
-	"\fDataBadReply\"W\n" +
+	"\fDataBadReply\"k\n" +
 	"\x0fDataCareRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
-	"no_recount\x18\x02 \x01(\bR\tnoRecount\"\xe5\x04\n" +
+	"no_recount\x18\x02 \x01(\bR\tnoRecount\x12\x12\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"\xe5\x04\n" +
 	"\rDataCareReply\x12\x16\n" +
 	"\x06blocks\x18\x01 \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12)\n" +

@@ -20,6 +20,7 @@ import (
 	"missingos/srv/metrics/history"
 	"missingos/srv/segment"
 	"missingos/srv/tree"
+	"missingos/storage/block"
 )
 
 // Config is what a Service builds on.
@@ -28,6 +29,8 @@ type Config struct {
 	Env *tree.Env
 	// Tasks lists the tasks that run on this node.
 	Tasks func() []Task
+	// Disks describes the disks that hold blocks. It is optional.
+	Disks func() []block.DiskStatus
 	// Files is /dc/data, where sealed blocks are copied to.
 	Files segment.Files
 }

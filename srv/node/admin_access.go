@@ -24,6 +24,7 @@ var socketCalls = map[string]socketCall{
 	dcpb.Admin_DataStatus_FullMethodName: {public: true},
 	dcpb.Authority_Status_FullMethodName: {public: true},
 	dcpb.Admin_DataGroups_FullMethodName: {quiet: true},
+	dcpb.Disks_List_FullMethodName:       {quiet: true},
 	dcpb.Upgrade_Describe_FullMethodName: {onWorker: true, quiet: true},
 	dcpb.Upgrade_Restart_FullMethodName:  {onWorker: true},
 

@@ -49,10 +49,21 @@ func (p *Plan) survey(ctx context.Context) error {
 	}
 }
 
+// disksWait is how long the disks of this node have to open.
+const disksWait = 5 * time.Minute
+
 func (p *Plan) openLocal() error {
-	store, err := block.Open(block.Config{Dir: filepath.Join(p.cfg.Local.Dir(), "blocks"), Node: p.self})
+	store, err := block.OpenSet(block.SetConfig{
+		Config: block.Config{Dir: filepath.Join(p.cfg.Local.Dir(), "blocks"), Node: p.self},
+		Owner:  block.Owner(p.cfg.Local.Identity().Cluster, p.self), OpenWait: disksWait, Idle: true,
+	})
 	if err != nil {
 		return err
+	}
+	for _, d := range store.Disks() {
+		if !d.State.Working() {
+			p.cfg.Progress("warning: the disk " + d.Dir + " is " + string(d.State) + ", so its blocks count as lost")
+		}
 	}
 	has := func(_ context.Context, blocks []file.BlockID) ([]bool, error) {
 		found := make([]bool, len(blocks))

@@ -14,7 +14,10 @@
 // one fdatasync. A background round syncs once a second, so that a power cut costs little. After a failed fsync nothing
 // can be trusted: the store refuses everything and calls Config.Fatal.
 //
-// Lock order: syncMu or a decoded's mu before mu; markMu alone. No I/O is done under mu except the creation of a segment.
+// A [Set] joins the store in the node's directory with those on further disks, and outlives the loss of any of those.
+// See docs/design/blocks.md#several-disks.
+//
+// Lock order: syncMu, growMu or a decoded's mu before mu; markMu alone. No I/O is done under mu.
 //
 // It does not know files, replicas, or who may read what; which blocks are garbage it is told.
 package block

@@ -1,12 +1,15 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -72,6 +75,8 @@ type Store struct {
 	// finalized is under markMu. See RefuseOlder.
 	finalized bool
 
+	growMu sync.Mutex // held while a segment is created
+
 	syncMu sync.Mutex
 	synced uint64 // puts made durable
 
@@ -82,6 +87,7 @@ type Store struct {
 	active   *segment
 	bytes    int64 // taken by live records
 	since    int64 // written since the last checkpoint
+	size     int64 // of the disk
 	free     int64 // of the disk, as of freeAt
 	freeAt   time.Time
 }
@@ -215,20 +221,28 @@ func (seg *segment) write(h *header, data []byte) error {
 // reserve finds room for a record and notes that it is being written; no segment means that the block is there already, and is not to be replaced.
 func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 	need := h.room()
+	s.measure()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.failed != nil {
-		return nil, s.failed
-	}
-	if _, ok := s.index[h.id]; ok && !replace {
-		return nil, nil
-	}
-	if free := s.freeLocked(); free < need {
-		return nil, dc.Errorf(dc.NoSpace, op, h.id.String(),
-			"node %s has no space for %d more bytes (%d free above its reserve)", s.cfg.Node, need, max(free, 0))
-	}
-	if s.active == nil || s.active.end+need > s.cfg.SegmentBytes && s.active.end > 0 {
-		if err := s.newSegmentLocked(); err != nil {
+	for {
+		if s.failed != nil {
+			return nil, s.failed
+		}
+		if _, ok := s.index[h.id]; ok && !replace {
+			return nil, nil
+		}
+		if free := s.freeLocked(); free < need {
+			return nil, dc.Errorf(dc.NoSpace, op, h.id.String(),
+				"node %s has no space for %d more bytes (%d free above its reserve)", s.cfg.Node, need, max(free, 0))
+		}
+		last := s.active
+		if last != nil && (last.end+need <= s.cfg.SegmentBytes || last.end == 0) {
+			break
+		}
+		s.mu.Unlock()
+		err := s.newSegment(last)
+		s.mu.Lock()
+		if err != nil {
 			return nil, dc.Errorf(diskKind(err), op, h.id.String(), "%w", err)
 		}
 	}
@@ -285,20 +299,25 @@ func diskKind(err error) dc.Kind {
 	return dc.Internal
 }
 
-// freeLocked is how many bytes may still be written.
+// measure asks the filesystem for its free space, unless that was done a moment ago.
+func (s *Store) measure() {
+	s.mu.Lock()
+	fresh := time.Since(s.freeAt) <= spaceFresh
+	s.mu.Unlock()
+	var st unix.Statfs_t
+	if fresh || unix.Statfs(s.cfg.Dir, &st) != nil {
+		return
+	}
+	size := int64(st.Blocks) * st.Bsize
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.size, s.free, s.freeAt = size, int64(st.Bavail)*st.Bsize-cmp.Or(s.cfg.ReserveBytes, size/20), time.Now()
+}
+
+// freeLocked is how many bytes may still be written, as last measured.
 func (s *Store) freeLocked() int64 {
 	if s.cfg.Full != nil && s.cfg.Full() {
 		return 0
-	}
-	if time.Since(s.freeAt) > spaceFresh {
-		var st unix.Statfs_t
-		if err := unix.Statfs(s.cfg.Dir, &st); err == nil {
-			reserve := s.cfg.ReserveBytes
-			if reserve == 0 {
-				reserve = int64(st.Blocks) * st.Bsize / 20
-			}
-			s.free, s.freeAt = int64(st.Bavail)*st.Bsize-reserve, time.Now()
-		}
 	}
 	if s.cfg.MaxBytes > 0 {
 		return min(s.free, s.cfg.MaxBytes-s.bytes)
@@ -327,18 +346,26 @@ func (s *Store) find(id file.BlockID) (place, *segment) {
 	return p, s.segments[p.segment]
 }
 
-func (s *Store) newSegmentLocked() error {
+// newSegment creates the segment that follows last, unless another call has.
+func (s *Store) newSegment(last *segment) error {
+	s.growMu.Lock()
+	defer s.growMu.Unlock()
+	if s.active != last { // it is written under both locks
+		return nil
+	}
 	n := uint32(1)
-	if s.active != nil {
-		n = s.active.number + 1
+	if last != nil {
+		n = last.number + 1
 	}
 	f, err := os.OpenFile(s.segmentPath(n), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	if err := fsync.Path(s.cfg.Dir); err != nil {
-		return errors.Join(err, f.Close())
+		return errors.Join(err, f.Close(), os.Remove(f.Name()))
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.active = &segment{number: n, f: f, writing: map[int64]bool{}}
 	s.segments[n] = s.active
 	return nil
@@ -350,9 +377,10 @@ func (s *Store) segmentPath(n uint32) string {
 
 func (s *Store) closeFiles() error {
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	segments := slices.Collect(maps.Values(s.segments))
+	s.mu.Unlock()
 	var errs []error
-	for _, seg := range s.segments {
+	for _, seg := range segments {
 		errs = append(errs, seg.f.Close())
 	}
 	return errors.Join(errs...)

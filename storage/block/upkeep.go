@@ -105,6 +105,26 @@ func (s *Store) Sync() error {
 	return s.failure()
 }
 
+// isSynced tells without waiting whether [Store.Sync] has nothing to do.
+func (s *Store) isSynced() bool {
+	if !s.syncMu.TryLock() {
+		return false
+	}
+	defer s.syncMu.Unlock()
+	return s.synced >= s.written.Load()
+}
+
+// refuse closes the store to all further writes, and tells whether it was open.
+func (s *Store) refuse(err error) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	first := s.failed == nil
+	if first {
+		s.failed = err
+	}
+	return first
+}
+
 func (s *Store) failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,13 +134,7 @@ func (s *Store) failure() error {
 // fail closes the store to all further use: what the kernel lost after a failed fsync cannot be known.
 func (s *Store) fail(err error) error {
 	err = dc.Errorf(dc.Internal, "block.sync", s.cfg.Dir, "%w", err)
-	s.mu.Lock()
-	first := s.failed == nil
-	if first {
-		s.failed = err
-	}
-	s.mu.Unlock()
-	if first {
+	if s.refuse(err) {
 		s.cfg.Log.Error("block store failed", "dir", s.cfg.Dir, "err", err)
 		s.cfg.Fatal(err)
 	}
@@ -129,6 +143,12 @@ func (s *Store) fail(err error) error {
 
 // Stats tells what the store holds.
 func (s *Store) Stats() Stats {
+	s.measure()
+	return s.lastStats()
+}
+
+// lastStats is [Store.Stats] without a call to the filesystem.
+func (s *Store) lastStats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free := max(0, s.freeLocked())

@@ -31,6 +31,7 @@ func init() {
 		"Last")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
 		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner")
+	everyMethod(rows, socketOnly, "dc.v1.Disks", "List", "Change")
 	everyMethod(rows, socketOnly, "dc.v1.Upgrade", "Finalize", "Describe", "Restart")
 	everyMethod(rows, socketOnly, "dc.doctor.v1.Doctor", "ExamineAll")
 	everyMethod(rows, asStranger, "dc.v1.Join", "Join")

@@ -1,6 +1,7 @@
 package script
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -50,10 +51,16 @@ func TestPostgreSQLGuide(t *testing.T) {
 	followGuide(t, up(t, time.Minute), "../../docs/postgresql.md")
 }
 
+// followGuide runs the shell blocks of a page, or of one section if page is PATH#HEADING.
 func followGuide(t *testing.T, c *cluster, page string, env ...string) {
+	page, heading, _ := strings.Cut(page, "#")
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if heading != "" {
+		_, text, _ = bytes.Cut(text, []byte("\n## "+heading+"\n"))
+		text, _, _ = bytes.Cut(text, []byte("\n## "))
 	}
 	dir := t.TempDir()
 	for _, m := range guideProgram.FindAllStringSubmatch(string(text), -1) {

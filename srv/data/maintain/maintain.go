@@ -32,8 +32,8 @@ const (
 // A Node maintains the block store of one node. All fields but ScrubEvery are required.
 type Node struct {
 	ID     dc.NodeID
-	Store  *block.Store
-	Blocks *data.Blocks // serves Store
+	Store  *block.Store // in the node's directory
+	Blocks *data.Blocks // serves all disks
 	Files  *client.Data
 	// ScrubEvery is how long reading all blocks takes. 0 means data.DefaultScrub, less than 0 never.
 	ScrubEvery time.Duration
@@ -49,7 +49,7 @@ type Node struct {
 
 // Usage describes the store.
 func (n *Node) Usage() *dcpb.MetaStore {
-	s := n.Store.Stats()
+	s := n.Blocks.Stats()
 	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(s.Blocks)}
 }
 

@@ -36,6 +36,8 @@ type Settings struct {
 	Metrics metrics.Settings
 	// DNS is the HOST:PORT at which the node answers for the zone "dc."; "" is none.
 	DNS string
+	// Disks are the directories of further disks for blocks.
+	Disks DiskList
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }
@@ -56,7 +58,7 @@ type set struct {
 	auth   *auth.Service
 	locks  *client.Lock
 	data   *client.Data
-	store  *block.Store
+	store  *block.Set
 	blocks *data.Blocks // serves store
 	files  datafs.Files // /dc/data by path
 	dataFS *datafs.FS

@@ -14,9 +14,9 @@ import (
 	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/srv/internal/disks"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
-	"missingos/storage/block"
 )
 
 var (
@@ -44,14 +44,7 @@ func BlocksDir(nodeDir string) string { return filepath.Join(nodeDir, "blocks") 
 func (b *set) dataTree() tree.Tree { return tree.Tree{Name: "data", Open: b.openData} }
 
 func (b *set) openData(env *tree.Env) (tree.Parts, error) {
-	// Blocks leave more free than the node's reserve, so that a disk full of blocks stops no group from growing.
-	reserve, mayCompress := env.Disk().Reserve, env.Gate(compression)
-	store, err := block.Open(block.Config{
-		Dir: BlocksDir(env.Dir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
-		ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
-		Full:     func() bool { return env.Disk().Shortage != "" },
-		Compress: func() bool { return env.VersionsKnown() && mayCompress() == nil },
-	})
+	store, err := b.openDisks(env)
 	if err != nil {
 		return tree.Parts{}, err
 	}
@@ -67,7 +60,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	b.data = client.NewData(env.Client, cfg)
 	b.data.Resume(env.Inherited)
-	blocks := data.NewBlocks(store)
+	blocks := data.NewBlocksOfSet(store)
 	blocks.SetPeers(b.data)
 	b.store, b.blocks = store, blocks
 	cache := writeback.New(b.data, writeback.Config{
@@ -90,7 +83,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	b.dataFS, b.files, b.writeback = files, files.Files(), cache
 	local := &maintain.Node{
-		ID: env.Node, Store: store, Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
+		ID: env.Node, Store: store.Home(), Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
 		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,
 		Draining: func() bool { self, _ := env.Directory.Member(env.Node); return self.Drain },
 	}
@@ -127,6 +120,8 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	if !env.Worker { // a worker's store stays empty: nothing can put a block there
 		parts.RegisterDirect, parts.Run = blocks.Register, []tree.Loop{local.CollectOften, local.Scrub}
+		admin := &disks.Service{Node: env.Node, Name: env.Name, Set: store, Files: b.data, Log: env.Log}
+		parts.RegisterAdmin, parts.Run = admin.Register, append(parts.Run, admin.Report)
 	}
 	return parts, nil
 }

@@ -1,0 +1,16 @@
+package script
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+func TestOperationsGuideOnDisks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs real daemons")
+	}
+	t.Parallel()
+	c := up(t, 10*time.Second)
+	followGuide(t, c, "../../docs/operations.md#Use several disks", "DISK="+filepath.Join(c.Dir, "disk1"))
+}
