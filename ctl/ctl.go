@@ -69,7 +69,7 @@ func Commands() []*Command {
 		endingWithin(printGrace, clusterCommands()...),
 		nodeCommands(), diskCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), endingWithin(printGrace, doctorCommands()...),
-		[]*Command{loginCommand(), logoutCommand()},
+		[]*Command{loginCommand(), logoutCommand(), webLoginCommand()},
 		dataCommands(), endingSoon(slices.Concat(kvCommands(), topicCommands(), lockCommands())), jobCommands(),
 		endingWithin(cleanupGrace, imageCommands()...),
 		endingSoon(volumeCommands()), endingWithin(cleanupGrace, mapCommand()), s3Commands(),

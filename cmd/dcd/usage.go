@@ -40,8 +40,11 @@ flags of run:
   --no-mount             do not mount the tree
   --metrics HOST:PORT    serve Prometheus metrics at this address
   --pprof=false          do not serve Go profiles at /debug/pprof/ of the --metrics address
-  --web HOST:PORT        serve the web page, /healthz, /readyz, /metrics and HTTP APIs; loopback without a token
+  --web HOST:PORT        serve the web page, /healthz, /readyz, /metrics and HTTP APIs; see dc-web(7)
   --web-token-file FILE  the token that lets callers of --web read as root; or the token itself in DCD_WEB_TOKEN
+  --web-cert FILE        speak TLS on --web, with this chain of certificates in PEM; it is read again when it changes
+  --web-key FILE         the key of --web-cert
+  --web-login required   show only the health checks to callers of --web who have not signed in (default optional)
   --syslog HOST:PORT     receive syslog messages over UDP and TCP into /dc/log; senders are not authenticated
   --dns HOST:PORT        answer DNS for NAME.svc.dc and NODE.node.dc, over UDP and TCP
   --trace off            do not record operations for /dc/trace

@@ -20,6 +20,15 @@ func webFlags(f *flags, cfg *web.Config) {
 	cfg.Token = strings.TrimSpace(os.Getenv(tokenVariable))
 	_ = os.Unsetenv(tokenVariable) // so that no child process inherits it
 	f.StringVar(&cfg.Address, "web", "", "host:port of the web page, the health checks and the HTTP APIs")
+	f.StringVar(&cfg.CertFile, "web-cert", "", "a PEM file with the certificate chain of --web, which then speaks TLS")
+	f.StringVar(&cfg.KeyFile, "web-key", "", "a PEM file with the key of --web-cert")
+	f.Func("web-login", "required: --web shows nothing to callers who have not signed in", func(word string) error {
+		if word != "required" && word != "optional" && word != "" {
+			return errors.New("expected required or optional")
+		}
+		cfg.LoginRequired = word == "required"
+		return nil
+	})
 	f.Func("web-token-file", "a file with the token of --web", func(path string) (err error) {
 		if path != "" {
 			cfg.Token, err = readToken(path, f.Output())

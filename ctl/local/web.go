@@ -16,10 +16,28 @@ func (c *Cluster) TokenFile() string { return filepath.Join(c.cfg.Dir, "web-toke
 
 // WebURL is the address of node n's web page, or empty if the node was started without one of this package's choosing.
 func (c *Cluster) WebURL(n int) string {
-	if address := c.webAddress(n); address != "" {
-		return "http://" + address
+	address := c.webAddress(n)
+	if address == "" {
+		return ""
 	}
-	return ""
+	if _, err := os.Stat(c.webTLSFile(n)); err == nil {
+		return "https://" + address
+	}
+	return "http://" + address
+}
+
+// webTLSFile exists if node n was last started with a certificate for its listener.
+func (c *Cluster) webTLSFile(n int) string { return c.webFile(n) + "-tls" }
+
+func (c *Cluster) noteWebTLS(n int) error {
+	if os.Getenv("DCD_WEB_CERT") != "" || c.hasFlag("--web-cert") {
+		return os.WriteFile(c.webTLSFile(n), nil, 0o644)
+	}
+	return os.RemoveAll(c.webTLSFile(n))
+}
+
+func (c *Cluster) hasFlag(name string) bool {
+	return slices.ContainsFunc(c.cfg.Args, func(arg string) bool { return strings.HasPrefix(arg+"=", name+"=") })
 }
 
 func (c *Cluster) webFile(n int) string { return filepath.Join(c.NodeDir(n), "dcd.web") }
@@ -32,9 +50,11 @@ func (c *Cluster) webAddress(n int) string {
 // webEnvironment returns the variables that give node n a web listener. They are not flags, so that a daemon of an
 // older release still starts. A caller who sets DCD_WEB, even to nothing, has decided otherwise.
 func (c *Cluster) webEnvironment(n int, ports *reservations) ([]string, error) {
-	isWebFlag := func(arg string) bool { return arg == "--web" || strings.HasPrefix(arg, "--web=") }
-	if _, set := os.LookupEnv("DCD_WEB"); set || slices.ContainsFunc(c.cfg.Args, isWebFlag) {
+	if _, set := os.LookupEnv("DCD_WEB"); set || c.hasFlag("--web") {
 		return nil, os.RemoveAll(c.webFile(n))
+	}
+	if err := c.noteWebTLS(n); err != nil {
+		return nil, err
 	}
 	address, err := c.chooseWebAddress(n, ports)
 	if err != nil || callerHasToken() {

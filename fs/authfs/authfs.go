@@ -54,6 +54,9 @@ type Config struct {
 	// Stat finds the files on a path below /dc, for `check`.
 	Stat StatFunc
 
+	// WebLink makes a link that signs the caller in on the web page.
+	WebLink func(context.Context) (account.WebLink, error)
+
 	// Protocols serves /dc/auth/protocols.
 	Protocols Protocols
 
@@ -216,6 +219,9 @@ func (t *tree) sessionsFile(name string, format func(account.Session) []byte) sy
 
 func sessionLine(s account.Session) []byte {
 	line := fmt.Appendf(nil, "%s %s %s local-uid=%d", s.User, s.Node, s.Expires.Format(time.RFC3339), s.LocalUID)
+	if s.Web {
+		line = append(line, " web"...)
+	}
 	for _, only := range s.Only {
 		if quoted := fmt.Sprintf("%q", only); strings.Contains(only, " ") || quoted != `"`+only+`"` {
 			only = quoted
@@ -225,7 +231,7 @@ func sessionLine(s account.Session) []byte {
 	return append(line, '\n')
 }
 
-func jsonLine(s account.Session) []byte {
+func jsonLine[T account.Session | account.WebLink](s T) []byte {
 	line, _ := json.Marshal(s) // its time has come from JSON or from the cluster's clock
 	return append(line, '\n')
 }

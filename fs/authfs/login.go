@@ -16,6 +16,7 @@ import (
 const loginUsage = `# dcctl login and dcctl logout use this file. Write one request, and read the answer:
 #   statement USER [for=8h] [only=PATH[:ro]]...   answers the line to be signed
 #   that line, and its signature by "ssh-keygen -Y sign -n dc-login"   logs in, and answers the session
+#   web      answers a link that signs you in on the web page
 #   logout
 `
 
@@ -54,10 +55,19 @@ func (t *tree) answerLogin(ctx context.Context, request []byte) ([]byte, error) 
 			return nil, err
 		}
 		return nil, t.Cache.Refresh(ctx)
+	case len(words) == 1 && words[0] == "web":
+		if err := t.Cache.Authorize(p, dc.VerbUse, "auth"); err != nil {
+			return nil, err
+		}
+		link, err := t.WebLink(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return jsonLine(link), nil
 	case len(words) >= 2 && words[0] == "statement":
 		return t.statement(localUID(p), words[1], words[2:])
 	}
-	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, or `logout`")
+	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, `web` or `logout`")
 }
 
 func (t *tree) statement(uid uint32, user string, options []string) (_ []byte, err error) {

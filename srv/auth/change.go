@@ -51,9 +51,8 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 			return err
 		}
 		st = loadState(r)
-		if dir, rest, _ := strings.Cut(req.Path, "/"); !req.DryRun && (dir == "users" || dir == resetAdminDir) {
-			user, _, _ := strings.Cut(rest, "/")
-			void = voidLogins(r, user, l.replica.Clock())
+		if !req.DryRun {
+			void = voidLogins(r, req.Path, l.replica.Clock())
 		}
 		return nil
 	})

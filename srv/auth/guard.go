@@ -15,6 +15,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Auth_Login_FullMethodName:    {Class: guard.Node},
 		dcpb.Auth_Logout_FullMethodName:   {Class: guard.Node, Check: checkLogout},
 		dcpb.Auth_Read_FullMethodName:     {Class: guard.User},
+		dcpb.Auth_WebLink_FullMethodName:  {Class: guard.User},
 
 		dcpb.Auth_ListSecrets_FullMethodName: {Class: guard.User},
 		dcpb.Auth_Secrets_FullMethodName:     {Class: guard.Node, Check: checkSecrets},

@@ -98,6 +98,14 @@ func resolve(r storage.Reader, l *command.MetaLogin, now int64) (*dcpb.AuthLogin
 	if l.Ended || l.ExpiresMs <= now {
 		return nil, denied("the login has ended")
 	}
+	if l.Web != nil {
+		return resolveWeb(r, l, now)
+	}
+	return resolveUser(r, l)
+}
+
+// resolveUser is resolve for a record that has its own proof of the user.
+func resolveUser(r storage.Reader, l *command.MetaLogin) (*dcpb.AuthLogin, error) {
 	u, _ := meta.User(r, l.User)
 	keys, _ := account.ParseKeys(u.Keys)
 	node, _ := meta.Node(r, dc.NodeID(l.Node))
@@ -150,7 +158,7 @@ func (s *Service) Standing(ctx context.Context, req *dcpb.AuthStandingRequest) (
 		reply.Logins = nil
 		for node := range reply.Versions {
 			for _, record := range slices.Collect(meta.Logins(r, dc.NodeID(node))) {
-				if login, err := resolve(r, record, l.replica.Clock()); err == nil {
+				if login, err := resolve(r, record, l.replica.Clock()); err == nil && !record.Web.GetLink() {
 					reply.Logins = append(reply.Logins, login)
 				}
 			}
@@ -160,7 +168,7 @@ func (s *Service) Standing(ctx context.Context, req *dcpb.AuthStandingRequest) (
 	return reply, err
 }
 
-// Logout ends the login of a local uid on the calling node, or for an administrator those of a user.
+// Logout ends the login of a local uid or a web session on the calling node, or for an administrator those of a user.
 func (s *Service) Logout(ctx context.Context, req *dcpb.AuthLogoutRequest) (*dcpb.AuthDone, error) {
 	l, err := s.leading("logout")
 	if err != nil {
@@ -170,7 +178,7 @@ func (s *Service) Logout(ctx context.Context, req *dcpb.AuthLogoutRequest) (*dcp
 		return nil, err
 	}
 	p := rpc.Principal(req.Header)
-	if req.LocalUid == nil {
+	if req.LocalUid == nil && len(req.WebHash) == 0 {
 		err := logoutUser(ctx, l, p, req.User, dc.NodeID(req.Node))
 		s.audit(p, "logout "+req.User, "", err)
 		return &dcpb.AuthDone{}, err
@@ -178,15 +186,20 @@ func (s *Service) Logout(ctx context.Context, req *dcpb.AuthLogoutRequest) (*dcp
 	var record *command.MetaLogin
 	var found bool
 	err = l.view(ctx, func(r storage.Reader) error {
-		record, found = meta.Login(r, p.Node, *req.LocalUid)
+		if req.LocalUid != nil {
+			record, found = meta.Login(r, p.Node, *req.LocalUid)
+		} else {
+			record, found = meta.WebLogin(r, p.Node, req.WebHash)
+		}
 		return nil
 	})
 	if err != nil || !found || record.Ended {
 		return &dcpb.AuthDone{}, err
 	}
 	err = l.endLogins(ctx, []*command.MetaLogin{record})
-	who := dc.Principal{Node: p.Node, UID: record.LocalUid, Via: &dc.Delegation{User: record.User, Login: record.Id}}
-	s.audit(who, "logout "+record.User, "", err)
+	via := &dc.Delegation{User: policyName(record), Login: record.Id, Web: record.Web != nil}
+	who := dc.Principal{Node: p.Node, UID: record.LocalUid, Via: via}
+	s.audit(who, "logout "+via.User, "", err)
 	return &dcpb.AuthDone{}, err
 }
 
@@ -200,7 +213,9 @@ func logoutUser(ctx context.Context, l *leader, by dc.Principal, user string, no
 		if _, ok := meta.User(r, user); !ok {
 			return errNoUser(user)
 		}
-		records = loginsOf(r, node, user, l.replica.Clock())
+		records = slices.DeleteFunc(liveLogins(r, 0, l.replica.Clock()), func(l *command.MetaLogin) bool {
+			return l.User != user || node != 0 && l.Node != uint64(node) && l.Web.GetOrigin() != uint64(node)
+		})
 		return nil
 	})
 	if err != nil {
@@ -209,19 +224,32 @@ func logoutUser(ctx context.Context, l *leader, by dc.Principal, user string, no
 	return l.endLogins(ctx, records)
 }
 
-// loginsOf lists a user's records that have neither ended nor expired.
-func loginsOf(r storage.Reader, node dc.NodeID, user string, now int64) (records []*command.MetaLogin) {
+// liveLogins lists the records of a node, or of all nodes for 0, that have neither ended nor expired.
+func liveLogins(r storage.Reader, node dc.NodeID, now int64) (records []*command.MetaLogin) {
 	for l := range meta.Logins(r, node) {
-		if l.User == user && !l.Ended && l.ExpiresMs > now {
+		if !l.Ended && l.ExpiresMs > now {
 			records = append(records, l)
 		}
 	}
 	return records
 }
 
-// voidLogins lists a user's records that stand for nothing now, but would again after a change of the user.
-func voidLogins(r storage.Reader, user string, now int64) []*command.MetaLogin {
-	return slices.DeleteFunc(loginsOf(r, 0, user, now), func(l *command.MetaLogin) bool {
+// voidLogins lists the records that stand for nothing now, but might again after a change of a path below /dc/auth.
+func voidLogins(r storage.Reader, path string, now int64) []*command.MetaLogin {
+	var concerned func(*command.MetaLogin) bool
+	switch dir, rest, _ := strings.Cut(path, "/"); dir {
+	case "users", resetAdminDir:
+		user, _, _ := strings.Cut(rest, "/")
+		concerned = func(l *command.MetaLogin) bool { return l.User == user }
+	case "ctl":
+		concerned = func(l *command.MetaLogin) bool { return l.Web.GetBelieved() }
+	default:
+		return nil
+	}
+	return slices.DeleteFunc(liveLogins(r, 0, now), func(l *command.MetaLogin) bool {
+		if !concerned(l) {
+			return true
+		}
 		_, err := resolve(r, l, now)
 		return err == nil
 	})
@@ -231,6 +259,9 @@ func voidLogins(r storage.Reader, user string, now int64) []*command.MetaLogin {
 func (l *leader) endLogins(ctx context.Context, records []*command.MetaLogin) error {
 	for _, record := range records {
 		end := &command.MetaLogin{Node: record.Node, LocalUid: record.LocalUid, Id: record.Id, Ended: true}
+		if record.Web != nil {
+			end.Web = &command.MetaWebSession{Hash: record.Web.Hash}
+		}
 		c := &command.MetaCommand{Op: &command.MetaCommand_Login{Login: end}}
 		if err := l.propose(ctx, l.replica.NewID(), c); err != nil {
 			return err
@@ -242,10 +273,11 @@ func (l *leader) endLogins(ctx context.Context, records []*command.MetaLogin) er
 // sessions lists the logins that hold: all, or those of the user with a uid.
 func sessions(r storage.Reader, now int64, all bool, uid uint32) (list []account.Session) {
 	for _, l := range slices.Collect(meta.Logins(r, 0)) {
-		if login, err := resolve(r, l, now); err == nil && (all || login.Principal.Via.Subject == uid) {
+		login, err := resolve(r, l, now)
+		if err == nil && !l.Web.GetLink() && (all || login.Principal.Via.Subject == uid) {
 			node, _ := meta.Node(r, dc.NodeID(l.Node))
 			list = append(list, account.Session{
-				User: l.User, Node: node.Name, LocalUID: l.LocalUid, Only: l.Only,
+				User: policyName(l), Node: node.Name, LocalUID: l.LocalUid, Only: l.Only, Web: l.Web != nil,
 				Expires: time.UnixMilli(l.ExpiresMs).UTC().Truncate(time.Second),
 			})
 		}

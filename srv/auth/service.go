@@ -124,6 +124,13 @@ func (s *Service) applied(events []any) {
 			s.epoch++
 		case *command.MetaLogin:
 			s.logins[dc.NodeID(e.Node)]++
+			for _, node := range e.WebNodes {
+				s.logins[dc.NodeID(node)]++
+			}
+		case *command.MetaNode:
+			if e.State != command.MetaNode_STATE_ACTIVE { // other nodes may have sessions from its links
+				s.epoch++
+			}
 		}
 	}
 }

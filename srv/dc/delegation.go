@@ -33,6 +33,19 @@ const (
 	MaxCertificateNames = 32
 )
 
+// Limits of signing in to the web listener.
+const (
+	// WebLinkLife is how long a link of `dcctl web login` can be used.
+	WebLinkLife = 5 * time.Minute
+	// WebSessionLife is how long a session lasts at most.
+	WebSessionLife = 8 * time.Hour
+	// MaxWebSessions is how many sessions a user has on one node, and how many unused links. One more ends the oldest.
+	MaxWebSessions = 32
+)
+
+// WebNobody is the uid and gid of a caller of the web listener who has not signed in.
+const WebNobody = 1<<32 - 2
+
 // PasswordLogin is the Delegation.Login of the clients of foreign protocols. The ids of a node's logins are larger. The
 // node that the client is connected to confirms the password, and such a principal never administers anything.
 const PasswordLogin = 1 << 39
@@ -79,6 +92,9 @@ func (p Principal) Privileged() bool {
 	}
 	return p.Via.Admin
 }
+
+// SignedIn tells whether p is a user with a session of the web listener. A caller with root's token has none.
+func (p Principal) SignedIn() bool { return p.Via != nil && p.Via.Web && p.Via.Login != 0 }
 
 // NeedsModes tells whether a service must check modes for p, because no trusted kernel has done so.
 func (p Principal) NeedsModes() bool { return p.Via != nil && (p.Via.Worker || p.Via.Unchecked) }

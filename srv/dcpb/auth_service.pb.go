@@ -9,11 +9,12 @@
 package dcpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -558,7 +559,8 @@ type AuthLogin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	LocalUid      uint32                 `protobuf:"varint,1,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	Principal     *Principal             `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"` // with its node and delegation
+	Principal     *Principal             `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`            // with its node and delegation
+	WebHash       []byte                 `protobuf:"bytes,4,opt,name=web_hash,json=webHash,proto3" json:"web_hash,omitempty"` // set for a web session: SHA-256 of its token
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -610,6 +612,13 @@ func (x *AuthLogin) GetExpiresMs() int64 {
 func (x *AuthLogin) GetPrincipal() *Principal {
 	if x != nil {
 		return x.Principal
+	}
+	return nil
+}
+
+func (x *AuthLogin) GetWebHash() []byte {
+	if x != nil {
+		return x.WebHash
 	}
 	return nil
 }
@@ -680,6 +689,7 @@ type AuthLogoutRequest struct {
 	LocalUid      *uint32                `protobuf:"varint,2,opt,name=local_uid,json=localUid,proto3,oneof" json:"local_uid,omitempty"`
 	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
+	WebHash       []byte                 `protobuf:"bytes,5,opt,name=web_hash,json=webHash,proto3" json:"web_hash,omitempty"` // ends that web session of the calling node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -740,6 +750,13 @@ func (x *AuthLogoutRequest) GetNode() uint64 {
 		return x.Node
 	}
 	return 0
+}
+
+func (x *AuthLogoutRequest) GetWebHash() []byte {
+	if x != nil {
+		return x.WebHash
+	}
+	return nil
 }
 
 type AuthReadRequest struct {
@@ -1623,6 +1640,126 @@ func (x *AuthCallerRequest) GetHash() []byte {
 	return nil
 }
 
+type AuthWebLinkRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the link's code
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthWebLinkRequest) Reset() {
+	*x = AuthWebLinkRequest{}
+	mi := &file_auth_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthWebLinkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthWebLinkRequest) ProtoMessage() {}
+
+func (x *AuthWebLinkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthWebLinkRequest.ProtoReflect.Descriptor instead.
+func (*AuthWebLinkRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *AuthWebLinkRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthWebLinkRequest) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+type AuthWebLoginRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LinkNode      uint64                 `protobuf:"varint,2,opt,name=link_node,json=linkNode,proto3" json:"link_node,omitempty"`
+	LinkHash      []byte                 `protobuf:"bytes,3,opt,name=link_hash,json=linkHash,proto3" json:"link_hash,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the session's token
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthWebLoginRequest) Reset() {
+	*x = AuthWebLoginRequest{}
+	mi := &file_auth_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthWebLoginRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthWebLoginRequest) ProtoMessage() {}
+
+func (x *AuthWebLoginRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthWebLoginRequest.ProtoReflect.Descriptor instead.
+func (*AuthWebLoginRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *AuthWebLoginRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthWebLoginRequest) GetLinkNode() uint64 {
+	if x != nil {
+		return x.LinkNode
+	}
+	return 0
+}
+
+func (x *AuthWebLoginRequest) GetLinkHash() []byte {
+	if x != nil {
+		return x.LinkHash
+	}
+	return nil
+}
+
+func (x *AuthWebLoginRequest) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
 var File_auth_service_proto protoreflect.FileDescriptor
 
 const file_auth_service_proto_rawDesc = "" +
@@ -1669,21 +1806,23 @@ const file_auth_service_proto_rawDesc = "" +
 	"\bversions\x18\x02 \x03(\v2&.dc.v1.AuthStandingReply.VersionsEntryR\bversions\x1a;\n" +
 	"\rVersionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"w\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x92\x01\n" +
 	"\tAuthLogin\x12\x1b\n" +
 	"\tlocal_uid\x18\x01 \x01(\rR\blocalUid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12.\n" +
-	"\tprincipal\x18\x03 \x01(\v2\x10.dc.v1.PrincipalR\tprincipal\"u\n" +
+	"\tprincipal\x18\x03 \x01(\v2\x10.dc.v1.PrincipalR\tprincipal\x12\x19\n" +
+	"\bweb_hash\x18\x04 \x01(\fR\awebHash\"u\n" +
 	"\x10AuthLoginRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1c\n" +
 	"\tstatement\x18\x02 \x01(\fR\tstatement\x12\x1c\n" +
-	"\tsignature\x18\x03 \x01(\fR\tsignature\"\x92\x01\n" +
+	"\tsignature\x18\x03 \x01(\fR\tsignature\"\xad\x01\n" +
 	"\x11AuthLogoutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12 \n" +
 	"\tlocal_uid\x18\x02 \x01(\rH\x00R\blocalUid\x88\x01\x01\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\x04R\x04nodeB\f\n" +
+	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x19\n" +
+	"\bweb_hash\x18\x05 \x01(\fR\awebHashB\f\n" +
 	"\n" +
 	"_local_uid\"\x8c\x01\n" +
 	"\x0fAuthReadRequest\x12%\n" +
@@ -1751,7 +1890,15 @@ const file_auth_service_proto_rawDesc = "" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x1c\n" +
 	"\tanonymous\x18\x03 \x01(\bR\tanonymous\x12\x12\n" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\fR\x04hash2\xb2\x05\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash\"O\n" +
+	"\x12AuthWebLinkRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x8a\x01\n" +
+	"\x13AuthWebLoginRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tlink_node\x18\x02 \x01(\x04R\blinkNode\x12\x1b\n" +
+	"\tlink_hash\x18\x03 \x01(\fR\blinkHash\x12\x12\n" +
+	"\x04hash\x18\x04 \x01(\fR\x04hash2\xa4\x06\n" +
 	"\x04Auth\x122\n" +
 	"\x05Rules\x12\x17.dc.v1.AuthRulesRequest\x1a\x10.dc.v1.AuthRules\x12@\n" +
 	"\bStanding\x12\x1a.dc.v1.AuthStandingRequest\x1a\x18.dc.v1.AuthStandingReply\x122\n" +
@@ -1764,7 +1911,9 @@ const file_auth_service_proto_rawDesc = "" +
 	"\aSignJob\x12\x15.dc.v1.AuthJobRequest\x1a\x17.dc.v1.AuthSignJobReply\x12C\n" +
 	"\vListSecrets\x12\x1d.dc.v1.AuthListSecretsRequest\x1a\x15.dc.v1.AuthSecretList\x124\n" +
 	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReply\x124\n" +
-	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.PrincipalB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.Principal\x126\n" +
+	"\aWebLink\x12\x19.dc.v1.AuthWebLinkRequest\x1a\x10.dc.v1.AuthLogin\x128\n" +
+	"\bWebLogin\x12\x1a.dc.v1.AuthWebLoginRequest\x1a\x10.dc.v1.AuthLoginB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_auth_service_proto_rawDescOnce sync.Once
@@ -1778,88 +1927,99 @@ func file_auth_service_proto_rawDescGZIP() []byte {
 	return file_auth_service_proto_rawDescData
 }
 
-var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
-var file_auth_service_proto_goTypes = []any{
-	(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
-	(*AuthRules)(nil),              // 1: dc.v1.AuthRules
-	(*AuthProtocol)(nil),           // 2: dc.v1.AuthProtocol
-	(*AuthWithdrawal)(nil),         // 3: dc.v1.AuthWithdrawal
-	(*AuthRule)(nil),               // 4: dc.v1.AuthRule
-	(*AuthLimit)(nil),              // 5: dc.v1.AuthLimit
-	(*AuthStandingRequest)(nil),    // 6: dc.v1.AuthStandingRequest
-	(*AuthStandingReply)(nil),      // 7: dc.v1.AuthStandingReply
-	(*AuthLogin)(nil),              // 8: dc.v1.AuthLogin
-	(*AuthLoginRequest)(nil),       // 9: dc.v1.AuthLoginRequest
-	(*AuthLogoutRequest)(nil),      // 10: dc.v1.AuthLogoutRequest
-	(*AuthReadRequest)(nil),        // 11: dc.v1.AuthReadRequest
-	(*AuthReadReply)(nil),          // 12: dc.v1.AuthReadReply
-	(*AuthChangeRequest)(nil),      // 13: dc.v1.AuthChangeRequest
-	(*AuthPutSecretRequest)(nil),   // 14: dc.v1.AuthPutSecretRequest
-	(*AuthJobRequest)(nil),         // 15: dc.v1.AuthJobRequest
-	(*AuthSecretsReply)(nil),       // 16: dc.v1.AuthSecretsReply
-	(*AuthSignJobReply)(nil),       // 17: dc.v1.AuthSignJobReply
-	(*AuthDone)(nil),               // 18: dc.v1.AuthDone
-	(*AuthListSecretsRequest)(nil), // 19: dc.v1.AuthListSecretsRequest
-	(*AuthSecretList)(nil),         // 20: dc.v1.AuthSecretList
-	(*AuthSecret)(nil),             // 21: dc.v1.AuthSecret
-	(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
-	(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
-	(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
-	nil,                            // 25: dc.v1.AuthStandingReply.VersionsEntry
-	nil,                            // 26: dc.v1.AuthSecretsReply.ValuesEntry
-	(*Header)(nil),                 // 27: dc.v1.Header
-	(*Principal)(nil),              // 28: dc.v1.Principal
-}
+var (
+	file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+	file_auth_service_proto_goTypes  = []any{
+		(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
+		(*AuthRules)(nil),              // 1: dc.v1.AuthRules
+		(*AuthProtocol)(nil),           // 2: dc.v1.AuthProtocol
+		(*AuthWithdrawal)(nil),         // 3: dc.v1.AuthWithdrawal
+		(*AuthRule)(nil),               // 4: dc.v1.AuthRule
+		(*AuthLimit)(nil),              // 5: dc.v1.AuthLimit
+		(*AuthStandingRequest)(nil),    // 6: dc.v1.AuthStandingRequest
+		(*AuthStandingReply)(nil),      // 7: dc.v1.AuthStandingReply
+		(*AuthLogin)(nil),              // 8: dc.v1.AuthLogin
+		(*AuthLoginRequest)(nil),       // 9: dc.v1.AuthLoginRequest
+		(*AuthLogoutRequest)(nil),      // 10: dc.v1.AuthLogoutRequest
+		(*AuthReadRequest)(nil),        // 11: dc.v1.AuthReadRequest
+		(*AuthReadReply)(nil),          // 12: dc.v1.AuthReadReply
+		(*AuthChangeRequest)(nil),      // 13: dc.v1.AuthChangeRequest
+		(*AuthPutSecretRequest)(nil),   // 14: dc.v1.AuthPutSecretRequest
+		(*AuthJobRequest)(nil),         // 15: dc.v1.AuthJobRequest
+		(*AuthSecretsReply)(nil),       // 16: dc.v1.AuthSecretsReply
+		(*AuthSignJobReply)(nil),       // 17: dc.v1.AuthSignJobReply
+		(*AuthDone)(nil),               // 18: dc.v1.AuthDone
+		(*AuthListSecretsRequest)(nil), // 19: dc.v1.AuthListSecretsRequest
+		(*AuthSecretList)(nil),         // 20: dc.v1.AuthSecretList
+		(*AuthSecret)(nil),             // 21: dc.v1.AuthSecret
+		(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
+		(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
+		(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
+		(*AuthWebLinkRequest)(nil),     // 25: dc.v1.AuthWebLinkRequest
+		(*AuthWebLoginRequest)(nil),    // 26: dc.v1.AuthWebLoginRequest
+		nil,                            // 27: dc.v1.AuthStandingReply.VersionsEntry
+		nil,                            // 28: dc.v1.AuthSecretsReply.ValuesEntry
+		(*Header)(nil),                 // 29: dc.v1.Header
+		(*Principal)(nil),              // 30: dc.v1.Principal
+	}
+)
+
 var file_auth_service_proto_depIdxs = []int32{
-	27, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
+	29, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
 	5,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
 	3,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
 	2,  // 4: dc.v1.AuthRules.protocols:type_name -> dc.v1.AuthProtocol
-	27, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
+	29, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
 	8,  // 6: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
-	25, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
-	28, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
-	27, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
-	27, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
-	27, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
-	27, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
-	27, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
-	27, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
-	26, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
-	27, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
+	27, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
+	30, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
+	29, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
+	29, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
+	29, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
+	29, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
+	29, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
+	29, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
+	28, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
+	29, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
 	21, // 17: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
-	27, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
-	27, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
-	0,  // 20: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
-	6,  // 21: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
-	9,  // 22: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
-	10, // 23: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
-	11, // 24: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
-	13, // 25: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
-	14, // 26: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
-	15, // 27: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
-	15, // 28: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
-	19, // 29: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
-	22, // 30: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
-	24, // 31: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
-	1,  // 32: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
-	7,  // 33: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
-	8,  // 34: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
-	18, // 35: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
-	12, // 36: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
-	18, // 37: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
-	18, // 38: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
-	16, // 39: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
-	17, // 40: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
-	20, // 41: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
-	23, // 42: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
-	28, // 43: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
-	32, // [32:44] is the sub-list for method output_type
-	20, // [20:32] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	29, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
+	29, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
+	29, // 20: dc.v1.AuthWebLinkRequest.header:type_name -> dc.v1.Header
+	29, // 21: dc.v1.AuthWebLoginRequest.header:type_name -> dc.v1.Header
+	0,  // 22: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
+	6,  // 23: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
+	9,  // 24: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
+	10, // 25: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
+	11, // 26: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
+	13, // 27: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
+	14, // 28: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
+	15, // 29: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
+	15, // 30: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
+	19, // 31: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
+	22, // 32: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
+	24, // 33: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
+	25, // 34: dc.v1.Auth.WebLink:input_type -> dc.v1.AuthWebLinkRequest
+	26, // 35: dc.v1.Auth.WebLogin:input_type -> dc.v1.AuthWebLoginRequest
+	1,  // 36: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
+	7,  // 37: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
+	8,  // 38: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
+	18, // 39: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
+	12, // 40: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
+	18, // 41: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
+	18, // 42: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
+	16, // 43: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
+	17, // 44: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
+	20, // 45: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
+	23, // 46: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
+	30, // 47: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
+	8,  // 48: dc.v1.Auth.WebLink:output_type -> dc.v1.AuthLogin
+	8,  // 49: dc.v1.Auth.WebLogin:output_type -> dc.v1.AuthLogin
+	36, // [36:50] is the sub-list for method output_type
+	22, // [22:36] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_auth_service_proto_init() }
@@ -1876,7 +2036,7 @@ func file_auth_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_auth_service_proto_rawDesc), len(file_auth_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -10,6 +10,7 @@ package dcpb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -33,6 +34,8 @@ const (
 	Auth_ListSecrets_FullMethodName = "/dc.v1.Auth/ListSecrets"
 	Auth_Seal_FullMethodName        = "/dc.v1.Auth/Seal"
 	Auth_Caller_FullMethodName      = "/dc.v1.Auth/Caller"
+	Auth_WebLink_FullMethodName     = "/dc.v1.Auth/WebLink"
+	Auth_WebLogin_FullMethodName    = "/dc.v1.Auth/WebLogin"
 )
 
 // AuthClient is the client API for Auth service.
@@ -57,6 +60,9 @@ type AuthClient interface {
 	Seal(ctx context.Context, in *AuthSealRequest, opts ...grpc.CallOption) (*AuthSealReply, error)
 	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
 	Caller(ctx context.Context, in *AuthCallerRequest, opts ...grpc.CallOption) (*Principal, error)
+	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
+	WebLink(ctx context.Context, in *AuthWebLinkRequest, opts ...grpc.CallOption) (*AuthLogin, error)
+	WebLogin(ctx context.Context, in *AuthWebLoginRequest, opts ...grpc.CallOption) (*AuthLogin, error)
 }
 
 type authClient struct {
@@ -187,6 +193,26 @@ func (c *authClient) Caller(ctx context.Context, in *AuthCallerRequest, opts ...
 	return out, nil
 }
 
+func (c *authClient) WebLink(ctx context.Context, in *AuthWebLinkRequest, opts ...grpc.CallOption) (*AuthLogin, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthLogin)
+	err := c.cc.Invoke(ctx, Auth_WebLink_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *authClient) WebLogin(ctx context.Context, in *AuthWebLoginRequest, opts ...grpc.CallOption) (*AuthLogin, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthLogin)
+	err := c.cc.Invoke(ctx, Auth_WebLogin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AuthServer is the server API for Auth service.
 // All implementations must embed UnimplementedAuthServer
 // for forward compatibility.
@@ -209,6 +235,9 @@ type AuthServer interface {
 	Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error)
 	// Caller tells a full member's daemon whom a client of a foreign protocol acts as.
 	Caller(context.Context, *AuthCallerRequest) (*Principal, error)
+	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
+	WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error)
+	WebLogin(context.Context, *AuthWebLoginRequest) (*AuthLogin, error)
 	mustEmbedUnimplementedAuthServer()
 }
 
@@ -222,38 +251,57 @@ type UnimplementedAuthServer struct{}
 func (UnimplementedAuthServer) Rules(context.Context, *AuthRulesRequest) (*AuthRules, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rules not implemented")
 }
+
 func (UnimplementedAuthServer) Standing(context.Context, *AuthStandingRequest) (*AuthStandingReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Standing not implemented")
 }
+
 func (UnimplementedAuthServer) Login(context.Context, *AuthLoginRequest) (*AuthLogin, error) {
 	return nil, status.Error(codes.Unimplemented, "method Login not implemented")
 }
+
 func (UnimplementedAuthServer) Logout(context.Context, *AuthLogoutRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method Logout not implemented")
 }
+
 func (UnimplementedAuthServer) Read(context.Context, *AuthReadRequest) (*AuthReadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
 }
+
 func (UnimplementedAuthServer) Change(context.Context, *AuthChangeRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method Change not implemented")
 }
+
 func (UnimplementedAuthServer) PutSecret(context.Context, *AuthPutSecretRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutSecret not implemented")
 }
+
 func (UnimplementedAuthServer) Secrets(context.Context, *AuthJobRequest) (*AuthSecretsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Secrets not implemented")
 }
+
 func (UnimplementedAuthServer) SignJob(context.Context, *AuthJobRequest) (*AuthSignJobReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignJob not implemented")
 }
+
 func (UnimplementedAuthServer) ListSecrets(context.Context, *AuthListSecretsRequest) (*AuthSecretList, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSecrets not implemented")
 }
+
 func (UnimplementedAuthServer) Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
 }
+
 func (UnimplementedAuthServer) Caller(context.Context, *AuthCallerRequest) (*Principal, error) {
 	return nil, status.Error(codes.Unimplemented, "method Caller not implemented")
+}
+
+func (UnimplementedAuthServer) WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error) {
+	return nil, status.Error(codes.Unimplemented, "method WebLink not implemented")
+}
+
+func (UnimplementedAuthServer) WebLogin(context.Context, *AuthWebLoginRequest) (*AuthLogin, error) {
+	return nil, status.Error(codes.Unimplemented, "method WebLogin not implemented")
 }
 func (UnimplementedAuthServer) mustEmbedUnimplementedAuthServer() {}
 func (UnimplementedAuthServer) testEmbeddedByValue()              {}
@@ -492,6 +540,42 @@ func _Auth_Caller_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Auth_WebLink_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthWebLinkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).WebLink(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_WebLink_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).WebLink(ctx, req.(*AuthWebLinkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Auth_WebLogin_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthWebLoginRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).WebLogin(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_WebLogin_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).WebLogin(ctx, req.(*AuthWebLoginRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Auth_ServiceDesc is the grpc.ServiceDesc for Auth service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -546,6 +630,14 @@ var Auth_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Caller",
 			Handler:    _Auth_Caller_Handler,
+		},
+		{
+			MethodName: "WebLink",
+			Handler:    _Auth_WebLink_Handler,
+		},
+		{
+			MethodName: "WebLogin",
+			Handler:    _Auth_WebLogin_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -72,7 +72,22 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		}
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
-	return slices.Concat(findings, judgeContainment(nodes), judgeIndexing(nodes))
+	return slices.Concat(findings, judgeContainment(nodes), judgeIndexing(nodes), judgeWeb(nodes))
+}
+
+// judgeWeb has a finding only if a web listener undercuts mode enforce.
+func judgeWeb(nodes []*doctorpb.Facts) []Finding {
+	var faults merger
+	for _, facts := range nodes {
+		if facts.WebWithoutLogin {
+			faults.add(facts.Node, Finding{
+				Check: "web", Level: Warning,
+				Text:   "the mode is enforce, but the web listener answers callers who have not signed in",
+				Advice: "Start dcd with --web-login required.",
+			})
+		}
+	}
+	return faults.findings
 }
 
 // judgeContainment has no finding if no node contains its tasks.

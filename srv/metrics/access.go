@@ -102,7 +102,9 @@ func believedFamilies(from tree.Member, encoded [][]byte) (families []*dto.Metri
 func (s *Service) OwnHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, _ := dc.PrincipalOf(r.Context())
-		who.Via = &dc.Delegation{Web: true, Subject: who.UID}
+		if !who.SignedIn() {
+			who.Via = &dc.Delegation{Web: true, Subject: who.UID}
+		}
 		viewer, err := s.env.Access().Admit(who, fileOf(dcpb.MetricsCurrentRequest_NODE, s.env.Name))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusForbidden)

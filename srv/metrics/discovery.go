@@ -85,6 +85,9 @@ func (d *Discovery) Targets(ctx context.Context) ([]byte, error) {
 }
 
 func (d *Discovery) port(ctx context.Context, id specID) (string, error) {
+	if who, _ := dc.PrincipalOf(ctx); who.SignedIn() { // the spec is its owner's, but this field is shown to all
+		ctx = dc.WithPrincipal(ctx, dc.System(who.Node))
+	}
 	versions, err := d.Jobs.Versions(ctx, id.job, id.version)
 	if err != nil || len(versions) == 0 {
 		return "", err

@@ -3,17 +3,18 @@ package web
 import (
 	"crypto/sha256"
 	"crypto/subtle"
-	"math"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"strings"
+
+	"missingos/srv/dc"
 )
 
-// Nobody is the uid and gid of a caller without the token. It is not 65534, because real jobs run as that user, and
-// their logs are not for everybody.
-const Nobody = math.MaxUint32 - 1
+// Nobody is the uid and gid of a caller who has not signed in. It is not 65534, because real jobs run as that user,
+// and their logs are not for everybody.
+const Nobody = dc.WebNobody
 
 // contentSecurityPolicy allows the page its own files and requests, and nothing else. With Trusted Types required
 // and no policy allowed, the browser refuses every assignment of a string to innerHTML and its like.
@@ -35,29 +36,45 @@ type refusal struct {
 	reason string
 }
 
-// authenticate reports whether r has the token, or why r is refused.
-func (c Config) authenticate(r *http.Request) (root bool, refused *refusal) {
-	if crossOrigin(r) {
-		return false, &refusal{http.StatusForbidden, "requests from pages of other origins are refused"}
+func (r *refusal) write(w http.ResponseWriter) {
+	if r.status == http.StatusUnauthorized {
+		// After a challenge for Basic, a browser would store the token and add it to requests by itself.
+		w.Header().Set("WWW-Authenticate", `Bearer realm="dcd"`)
 	}
-	if r.Header.Get("Authorization") == "" {
-		if !c.knownHost(r.Host) {
-			return false, &refusal{
-				http.StatusForbidden,
-				"under this host name the token is required; send it, or use the node's IP address",
-			}
-		}
-		return false, nil
-	}
-	if c.Token == "" {
-		return false, &refusal{http.StatusUnauthorized, "this node has no token; start dcd with --web-token-file"}
-	}
+	http.Error(w, r.reason, r.status)
+}
+
+var refusedOrigin = &refusal{http.StatusForbidden, "requests from pages of other origins are refused"}
+
+// authenticate says who the caller of r is, or why r is refused.
+func (s *Server) authenticate(r *http.Request) (who dc.Principal, refused *refusal) {
+	c, token := s.cfg, tokenOf(r)
 	// Comparing digests also hides the token's length.
-	got, want := sha256.Sum256([]byte(tokenOf(r))), sha256.Sum256([]byte(c.Token))
-	if subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
-		return false, &refusal{http.StatusUnauthorized, "the token is wrong"}
+	got, want := sha256.Sum256([]byte(token)), sha256.Sum256([]byte(c.Token))
+	switch anonymous := r.Header.Get("Authorization") == ""; {
+	case crossOrigin(r):
+		return who, refusedOrigin
+	case anonymous && c.LoginRequired:
+		return who, &refusal{http.StatusUnauthorized, "this node shows nothing to callers who have not signed in"}
+	case anonymous && r.TLS == nil && !c.knownHost(r.Host): // with TLS, a browser has checked the name
+		return who, &refusal{
+			http.StatusForbidden, "under this host name the token is required; send it, or use the node's IP address",
+		}
+	case anonymous:
+		return s.withoutSession(Nobody), nil
+	case c.Token != "" && subtle.ConstantTimeCompare(got[:], want[:]) == 1:
+		return s.withoutSession(0), nil
+	case strings.HasPrefix(token, sessionPrefix) && s.site.Sessions != nil:
+		return s.session(token, r)
+	case c.Token == "":
+		return who, &refusal{http.StatusUnauthorized, "this node has no token; start dcd with --web-token-file"}
 	}
-	return true, nil
+	return who, &refusal{http.StatusUnauthorized, "the token is wrong"}
+}
+
+func (s *Server) withoutSession(uid uint32) dc.Principal {
+	via := &dc.Delegation{Web: true, Subject: uid, Anonymous: s.site.Worker}
+	return dc.Principal{UID: uid, GID: uid, Node: s.site.Node, Command: "web", Via: via}
 }
 
 // tokenOf returns the bearer token or the password of basic authentication.

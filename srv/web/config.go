@@ -16,7 +16,7 @@ const (
 	MinTokenLength = 16
 	// MaxConnections is how many connections are open at a time. A further one replaces the least recently used.
 	MaxConnections = 512
-	// MaxRequests is how many requests run at a time with the token, and how many without it.
+	// MaxRequests is how many requests run at a time with the token, how many with sessions, and how many others.
 	MaxRequests = 32
 	// MaxBodyBytes is the size of the largest request body.
 	MaxBodyBytes = 8 * dc.MiB
@@ -30,8 +30,12 @@ const (
 type Config struct {
 	// Address is the host:port to listen on. Port 0 takes a free port.
 	Address string
-	// Token lets a caller read as root. Without one, Address must be a loopback address.
+	// Token lets a caller read as root. Without one, Address must be a loopback address, unless LoginRequired is set.
 	Token string
+	// LoginRequired refuses callers who have neither the token nor a session.
+	LoginRequired bool
+	// CertFile and KeyFile, in PEM, make the listener speak TLS. They are read again when they change.
+	CertFile, KeyFile string
 	// Listener, if set, is used in place of Address (tests).
 	Listener net.Listener
 }
@@ -57,16 +61,24 @@ func (c Config) Validate() error {
 		switch {
 		case err != nil:
 			invalid("--web", "expected host:port: %w", err)
-		case c.Token == "" && !isLoopback(host):
+		case c.needsLoopback() && !isLoopback(host):
 			errs = append(errs, errNeedsToken(c.Address))
 		}
+	}
+	if (c.CertFile == "") != (c.KeyFile == "") {
+		invalid("--web-cert and --web-key", "give both or neither")
+	} else if c.CertFile != "" {
+		_, err := newCertificate(c, nil)
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
+func (c Config) needsLoopback() bool { return c.Token == "" && !c.LoginRequired }
+
 func errNeedsToken(address string) error {
 	return dc.Errorf(dc.Invalid, "configure", "--web "+address, "an address that is not loopback needs a token; "+
-		"set --web-token-file or DCD_WEB_TOKEN, or listen on 127.0.0.1")
+		"set --web-token-file or DCD_WEB_TOKEN, use --web-login required, or listen on 127.0.0.1")
 }
 
 func isLoopback(host string) bool {

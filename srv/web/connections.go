@@ -2,6 +2,7 @@ package web
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"sync"
@@ -35,8 +36,11 @@ func (cs *connections) add(ctx context.Context, conn net.Conn) context.Context {
 			}
 		}
 		if oldest != nil {
-			_ = oldest.Close()
 			cs.remove(oldest)
+			if secure, ok := oldest.(*tls.Conn); ok { // its Close would wait to send an alert
+				oldest = secure.NetConn()
+			}
+			_ = oldest.Close()
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -1,12 +1,15 @@
 package web
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -35,6 +38,11 @@ type Site struct {
 	// Handler gets all requests but those for the health checks and the page's files. The caller's principal is in the
 	// request's context.
 	Handler http.Handler
+	// Users and Sessions let users sign in. Both are nil on a worker.
+	Users    Users
+	Sessions Sessions
+	// Observes tells the paths by which an outage is examined. Only they serve a session that cannot be confirmed.
+	Observes func(path string) bool
 }
 
 // Server is an open listener.
@@ -45,9 +53,10 @@ type Server struct {
 	http   *http.Server
 	cancel context.CancelFunc
 	conns  connections
+	cert   *certificate // nil without TLS
 
-	// Callers without the token cannot take the slots of those who have it.
-	rootSlots, nobodySlots *semaphore.Weighted
+	// Callers with the token, those with a session and the others cannot take each other's slots.
+	rootSlots, userSlots, nobodySlots *semaphore.Weighted
 }
 
 // Listen opens the listener. Connections wait until Serve is called.
@@ -56,10 +65,19 @@ func Listen(cfg Config, site Site) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	var cert *certificate
+	if cfg.CertFile != "" {
+		if cert, err = newCertificate(cfg, site.Log); err != nil {
+			_ = lis.Close()
+			return nil, err
+		}
+		lis = tls.NewListener(lis, cert.tlsConfig())
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{
 		cfg: cfg, site: site, lis: lis, cancel: cancel, conns: connections{open: map[net.Conn]*connection{}},
 		rootSlots: semaphore.NewWeighted(MaxRequests), nobodySlots: semaphore.NewWeighted(MaxRequests),
+		userSlots: semaphore.NewWeighted(MaxRequests), cert: cert,
 	}
 	s.http = &http.Server{
 		Handler:           s.routes(),
@@ -71,7 +89,7 @@ func Listen(cfg Config, site Site) (*Server, error) {
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    MaxHeaderBytes,
-		ErrorLog:          slog.NewLogLogger(site.Log.Handler(), slog.LevelWarn),
+		ErrorLog:          slog.NewLogLogger(quietHandshakes{site.Log.Handler()}, slog.LevelWarn),
 	}
 	return s, nil
 }
@@ -88,7 +106,7 @@ func (c Config) listen() (net.Listener, error) {
 		}
 	}
 	// Validate has trusted the name "localhost".
-	if tcp, ok := lis.Addr().(*net.TCPAddr); c.Token == "" && (!ok || !tcp.IP.IsLoopback()) {
+	if tcp, ok := lis.Addr().(*net.TCPAddr); c.needsLoopback() && (!ok || !tcp.IP.IsLoopback()) {
 		_ = lis.Close()
 		return nil, errNeedsToken(lis.Addr().String())
 	}
@@ -97,6 +115,19 @@ func (c Config) listen() (net.Listener, error) {
 
 // Addr is the address that the server listens on.
 func (s *Server) Addr() net.Addr { return s.lis.Addr() }
+
+// URL is where a browser finds the listener. nodeAddress is the host:port that other nodes dial.
+func (s *Server) URL(nodeAddress string) string {
+	bound, port, _ := net.SplitHostPort(s.Addr().String())
+	host, _, _ := net.SplitHostPort(s.cfg.Address)
+	if ip, err := netip.ParseAddr(bound); err == nil && ip.IsUnspecified() {
+		host, _, _ = net.SplitHostPort(nodeAddress)
+	}
+	if host = cmp.Or(host, bound); s.cert == nil {
+		return "http://" + net.JoinHostPort(host, port)
+	}
+	return "https://" + net.JoinHostPort(s.cert.hostFor(host), port)
+}
 
 // Serve answers requests until Close.
 func (s *Server) Serve() {
@@ -115,7 +146,7 @@ func (s *Server) Close(ctx context.Context) error {
 		_ = s.http.Close() // its only error is from the listener, which Shutdown has closed
 	}
 	_ = s.lis.Close() // in case Serve was never called
-	for _, slots := range []*semaphore.Weighted{s.rootSlots, s.nobodySlots} {
+	for _, slots := range []*semaphore.Weighted{s.rootSlots, s.userSlots, s.nobodySlots} {
 		if !slots.TryAcquire(MaxRequests) && slots.Acquire(ctx, MaxRequests) != nil {
 			return dc.Errorf(dc.Unavailable, "close", "the web listener", "a request is still running")
 		}
@@ -124,14 +155,17 @@ func (s *Server) Close(ctx context.Context) error {
 	return nil
 }
 
-// routes serves the health checks and the page's files to everybody and under any host name. They hold no data of
-// users, load balancers must reach the former, and the latter contain the form that asks for the token.
+// routes serves the health checks, the page's files and the steps of signing in to everybody and under any host name.
+// They hold no data of users, load balancers must reach the first, and the others are how a caller gets further.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", s.serveReady)
 	mux.HandleFunc("GET /{$}", s.site.Page)
 	mux.HandleFunc("GET /assets/", s.site.Page)
+	mux.HandleFunc("GET /signin", s.serveWays)
+	mux.HandleFunc("POST /signin/link", signInStep(s, s.useLink))
+	mux.HandleFunc("POST /signout", signInStep(s, s.signOut))
 	mux.HandleFunc("/", s.serveGuarded)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		setSecurityHeaders(w.Header())
@@ -149,25 +183,26 @@ func (s *Server) serveReady(w http.ResponseWriter, _ *http.Request) {
 
 // serveGuarded is the only way to the site's handler.
 func (s *Server) serveGuarded(w http.ResponseWriter, r *http.Request) {
-	root, refused := s.cfg.authenticate(r)
-	if refused != nil {
-		if refused.status == http.StatusUnauthorized {
-			// After a challenge for Basic, a browser would store the token and add it to requests by itself.
-			w.Header().Set("WWW-Authenticate", `Bearer realm="dcd"`)
-		}
-		http.Error(w, refused.reason, refused.status)
-		return
+	if who, refused := s.authenticate(r); refused != nil {
+		refused.write(w)
+	} else {
+		s.serveAs(who, s.site.Handler, w, r)
 	}
+}
+
+// serveAs runs a handler for a caller, within the limits.
+func (s *Server) serveAs(who dc.Principal, handler http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength > MaxBodyBytes {
 		http.Error(w, fmt.Sprintf("the body exceeds the limit of %d bytes", MaxBodyBytes),
 			http.StatusRequestEntityTooLarge)
 		return
 	}
-	who, slots := dc.Principal{UID: Nobody, GID: Nobody, Node: s.site.Node, Command: "web"}, s.nobodySlots
-	if root {
-		who.UID, who.GID, slots = 0, 0, s.rootSlots
+	slots := s.nobodySlots
+	if who.SignedIn() {
+		slots = s.userSlots
+	} else if who.UID == 0 {
+		slots = s.rootSlots
 	}
-	who.Via = &dc.Delegation{Web: true, Subject: who.UID, Anonymous: s.site.Worker}
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(r.Context(), who), RequestTimeout)
 	defer cancel()
 	queued, cancelQueued := context.WithTimeout(ctx, queueTimeout)
@@ -182,5 +217,5 @@ func (s *Server) serveGuarded(w http.ResponseWriter, r *http.Request) {
 	defer s.conns.setRunning(ctx, false)
 	r = r.WithContext(ctx)
 	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
-	s.site.Handler.ServeHTTP(w, r)
+	handler.ServeHTTP(w, r)
 }

@@ -9,11 +9,12 @@
 package command
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -3183,16 +3184,19 @@ func (x *MetaChangeAuth) GetDeleteGroups() []string {
 
 // MetaLogin is the login of one local uid on one node: the command and the stored record.
 type MetaLogin struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	LocalUid      uint32                 `protobuf:"varint,2,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
-	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
-	KeyHash       []byte                 `protobuf:"bytes,4,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the public key that signed it
-	IssuedMs      int64                  `protobuf:"varint,5,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
-	ExpiresMs     int64                  `protobuf:"varint,6,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	Only          []string               `protobuf:"bytes,7,rep,name=only,proto3" json:"only,omitempty"` // each is PATH or PATH:ro
-	Ended         bool                   `protobuf:"varint,8,opt,name=ended,proto3" json:"ended,omitempty"`
-	Id            uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"` // raft index of the login; set by the state machine
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Node      uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	LocalUid  uint32                 `protobuf:"varint,2,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
+	User      string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	KeyHash   []byte                 `protobuf:"bytes,4,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the public key that signed it
+	IssuedMs  int64                  `protobuf:"varint,5,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
+	ExpiresMs int64                  `protobuf:"varint,6,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Only      []string               `protobuf:"bytes,7,rep,name=only,proto3" json:"only,omitempty"` // each is PATH or PATH:ro
+	Ended     bool                   `protobuf:"varint,8,opt,name=ended,proto3" json:"ended,omitempty"`
+	Id        uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"` // raft index of the login; set by the state machine
+	// These are set behind the gate of 0.13.
+	Web           *MetaWebSession `protobuf:"bytes,10,opt,name=web,proto3" json:"web,omitempty"`
+	WebNodes      []uint64        `protobuf:"varint,11,rep,packed,name=web_nodes,json=webNodes,proto3" json:"web_nodes,omitempty"` // the nodes on which web sessions depend on this login; set by the state machine
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3290,6 +3294,122 @@ func (x *MetaLogin) GetId() uint64 {
 	return 0
 }
 
+func (x *MetaLogin) GetWeb() *MetaWebSession {
+	if x != nil {
+		return x.Web
+	}
+	return nil
+}
+
+func (x *MetaLogin) GetWebNodes() []uint64 {
+	if x != nil {
+		return x.WebNodes
+	}
+	return nil
+}
+
+// MetaWebSession makes a MetaLogin a session of its node's web listener, or a link that can begin one.
+type MetaWebSession struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Hash     []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the session's token, or of the link's code
+	Link     bool                   `protobuf:"varint,2,opt,name=link,proto3" json:"link,omitempty"`
+	LinkHash []byte                 `protobuf:"bytes,3,opt,name=link_hash,json=linkHash,proto3" json:"link_hash,omitempty"` // of the link that a session has used up
+	Origin   uint64                 `protobuf:"varint,4,opt,name=origin,proto3" json:"origin,omitempty"`                    // the node that has made the link
+	Parent   uint64                 `protobuf:"varint,5,opt,name=parent,proto3" json:"parent,omitempty"`                    // the id of the login of local_uid on that node
+	// believed says that a caller without a login has made the link in mode open. It had local_uid and these groups.
+	Believed      bool     `protobuf:"varint,6,opt,name=believed,proto3" json:"believed,omitempty"`
+	Gid           uint32   `protobuf:"varint,7,opt,name=gid,proto3" json:"gid,omitempty"`
+	Gids          []uint32 `protobuf:"varint,8,rep,packed,name=gids,proto3" json:"gids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaWebSession) Reset() {
+	*x = MetaWebSession{}
+	mi := &file_meta_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaWebSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaWebSession) ProtoMessage() {}
+
+func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaWebSession.ProtoReflect.Descriptor instead.
+func (*MetaWebSession) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *MetaWebSession) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *MetaWebSession) GetLink() bool {
+	if x != nil {
+		return x.Link
+	}
+	return false
+}
+
+func (x *MetaWebSession) GetLinkHash() []byte {
+	if x != nil {
+		return x.LinkHash
+	}
+	return nil
+}
+
+func (x *MetaWebSession) GetOrigin() uint64 {
+	if x != nil {
+		return x.Origin
+	}
+	return 0
+}
+
+func (x *MetaWebSession) GetParent() uint64 {
+	if x != nil {
+		return x.Parent
+	}
+	return 0
+}
+
+func (x *MetaWebSession) GetBelieved() bool {
+	if x != nil {
+		return x.Believed
+	}
+	return false
+}
+
+func (x *MetaWebSession) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *MetaWebSession) GetGids() []uint32 {
+	if x != nil {
+		return x.Gids
+	}
+	return nil
+}
+
 // MetaSecretKey is an AES-256 key that seals secrets.
 type MetaSecretKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3302,7 +3422,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3314,7 +3434,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3327,7 +3447,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3365,7 +3485,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3497,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3510,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{36}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3440,7 +3560,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3572,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3585,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{37}
+	return file_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -3797,7 +3917,7 @@ const file_meta_proto_rawDesc = "" +
 	"\fdelete_users\x18\x04 \x03(\tR\vdeleteUsers\x12;\n" +
 	"\n" +
 	"put_groups\x18\x05 \x03(\v2\x1c.dc.command.v1.MetaUserGroupR\tputGroups\x12#\n" +
-	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xe1\x01\n" +
+	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xaf\x02\n" +
 	"\tMetaLogin\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
 	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12\x12\n" +
@@ -3808,7 +3928,19 @@ const file_meta_proto_rawDesc = "" +
 	"expires_ms\x18\x06 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04only\x18\a \x03(\tR\x04only\x12\x14\n" +
 	"\x05ended\x18\b \x01(\bR\x05ended\x12\x0e\n" +
-	"\x02id\x18\t \x01(\x04R\x02id\"O\n" +
+	"\x02id\x18\t \x01(\x04R\x02id\x12/\n" +
+	"\x03web\x18\n" +
+	" \x01(\v2\x1d.dc.command.v1.MetaWebSessionR\x03web\x12\x1b\n" +
+	"\tweb_nodes\x18\v \x03(\x04R\bwebNodes\"\xc7\x01\n" +
+	"\x0eMetaWebSession\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x12\n" +
+	"\x04link\x18\x02 \x01(\bR\x04link\x12\x1b\n" +
+	"\tlink_hash\x18\x03 \x01(\fR\blinkHash\x12\x16\n" +
+	"\x06origin\x18\x04 \x01(\x04R\x06origin\x12\x16\n" +
+	"\x06parent\x18\x05 \x01(\x04R\x06parent\x12\x1a\n" +
+	"\bbelieved\x18\x06 \x01(\bR\bbelieved\x12\x10\n" +
+	"\x03gid\x18\a \x01(\rR\x03gid\x12\x12\n" +
+	"\x04gids\x18\b \x03(\rR\x04gids\"O\n" +
 	"\rMetaSecretKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1c\n" +
@@ -3838,55 +3970,59 @@ func file_meta_proto_rawDescGZIP() []byte {
 	return file_meta_proto_rawDescData
 }
 
-var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
-var file_meta_proto_goTypes = []any{
-	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
-	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
-	(*MetaCommand)(nil),          // 2: dc.command.v1.MetaCommand
-	(*MetaInit)(nil),             // 3: dc.command.v1.MetaInit
-	(*MetaFinalize)(nil),         // 4: dc.command.v1.MetaFinalize
-	(*MetaMintToken)(nil),        // 5: dc.command.v1.MetaMintToken
-	(*MetaAdmit)(nil),            // 6: dc.command.v1.MetaAdmit
-	(*MetaRegister)(nil),         // 7: dc.command.v1.MetaRegister
-	(*MetaSetNode)(nil),          // 8: dc.command.v1.MetaSetNode
-	(*MetaRemoveNode)(nil),       // 9: dc.command.v1.MetaRemoveNode
-	(*MetaRecordKey)(nil),        // 10: dc.command.v1.MetaRecordKey
-	(*MetaBeginRotation)(nil),    // 11: dc.command.v1.MetaBeginRotation
-	(*MetaAdvanceRotation)(nil),  // 12: dc.command.v1.MetaAdvanceRotation
-	(*MetaPlace)(nil),            // 13: dc.command.v1.MetaPlace
-	(*MetaGroupStarted)(nil),     // 14: dc.command.v1.MetaGroupStarted
-	(*MetaCreateDescriptor)(nil), // 15: dc.command.v1.MetaCreateDescriptor
-	(*MetaMarkDropping)(nil),     // 16: dc.command.v1.MetaMarkDropping
-	(*MetaRemoveDescriptor)(nil), // 17: dc.command.v1.MetaRemoveDescriptor
-	(*MetaSetPerm)(nil),          // 18: dc.command.v1.MetaSetPerm
-	(*MetaResult)(nil),           // 19: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 20: dc.command.v1.MetaCluster
-	(*MetaAuthority)(nil),        // 21: dc.command.v1.MetaAuthority
-	(*MetaNode)(nil),             // 22: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 23: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 24: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 25: dc.command.v1.MetaDescriptor
-	(*MetaTrash)(nil),            // 26: dc.command.v1.MetaTrash
-	(*MetaEnterTrash)(nil),       // 27: dc.command.v1.MetaEnterTrash
-	(*MetaLeaveTrash)(nil),       // 28: dc.command.v1.MetaLeaveTrash
-	(*MetaLeftTrash)(nil),        // 29: dc.command.v1.MetaLeftTrash
-	(*MetaAuth)(nil),             // 30: dc.command.v1.MetaAuth
-	(*MetaProtocol)(nil),         // 31: dc.command.v1.MetaProtocol
-	(*MetaCredential)(nil),       // 32: dc.command.v1.MetaCredential
-	(*MetaUser)(nil),             // 33: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 34: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 35: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 36: dc.command.v1.MetaLogin
-	(*MetaSecretKey)(nil),        // 37: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 38: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 39: dc.command.v1.MetaPutSecret
-	nil,                          // 40: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 41: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 42: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 43: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 44: dc.command.v1.MetaToken.LabelsEntry
-}
+var (
+	file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+	file_meta_proto_msgTypes  = make([]protoimpl.MessageInfo, 44)
+	file_meta_proto_goTypes   = []any{
+		MetaAuthority_Phase(0),       // 0: dc.command.v1.MetaAuthority.Phase
+		MetaNode_State(0),            // 1: dc.command.v1.MetaNode.State
+		(*MetaCommand)(nil),          // 2: dc.command.v1.MetaCommand
+		(*MetaInit)(nil),             // 3: dc.command.v1.MetaInit
+		(*MetaFinalize)(nil),         // 4: dc.command.v1.MetaFinalize
+		(*MetaMintToken)(nil),        // 5: dc.command.v1.MetaMintToken
+		(*MetaAdmit)(nil),            // 6: dc.command.v1.MetaAdmit
+		(*MetaRegister)(nil),         // 7: dc.command.v1.MetaRegister
+		(*MetaSetNode)(nil),          // 8: dc.command.v1.MetaSetNode
+		(*MetaRemoveNode)(nil),       // 9: dc.command.v1.MetaRemoveNode
+		(*MetaRecordKey)(nil),        // 10: dc.command.v1.MetaRecordKey
+		(*MetaBeginRotation)(nil),    // 11: dc.command.v1.MetaBeginRotation
+		(*MetaAdvanceRotation)(nil),  // 12: dc.command.v1.MetaAdvanceRotation
+		(*MetaPlace)(nil),            // 13: dc.command.v1.MetaPlace
+		(*MetaGroupStarted)(nil),     // 14: dc.command.v1.MetaGroupStarted
+		(*MetaCreateDescriptor)(nil), // 15: dc.command.v1.MetaCreateDescriptor
+		(*MetaMarkDropping)(nil),     // 16: dc.command.v1.MetaMarkDropping
+		(*MetaRemoveDescriptor)(nil), // 17: dc.command.v1.MetaRemoveDescriptor
+		(*MetaSetPerm)(nil),          // 18: dc.command.v1.MetaSetPerm
+		(*MetaResult)(nil),           // 19: dc.command.v1.MetaResult
+		(*MetaCluster)(nil),          // 20: dc.command.v1.MetaCluster
+		(*MetaAuthority)(nil),        // 21: dc.command.v1.MetaAuthority
+		(*MetaNode)(nil),             // 22: dc.command.v1.MetaNode
+		(*MetaToken)(nil),            // 23: dc.command.v1.MetaToken
+		(*MetaGroup)(nil),            // 24: dc.command.v1.MetaGroup
+		(*MetaDescriptor)(nil),       // 25: dc.command.v1.MetaDescriptor
+		(*MetaTrash)(nil),            // 26: dc.command.v1.MetaTrash
+		(*MetaEnterTrash)(nil),       // 27: dc.command.v1.MetaEnterTrash
+		(*MetaLeaveTrash)(nil),       // 28: dc.command.v1.MetaLeaveTrash
+		(*MetaLeftTrash)(nil),        // 29: dc.command.v1.MetaLeftTrash
+		(*MetaAuth)(nil),             // 30: dc.command.v1.MetaAuth
+		(*MetaProtocol)(nil),         // 31: dc.command.v1.MetaProtocol
+		(*MetaCredential)(nil),       // 32: dc.command.v1.MetaCredential
+		(*MetaUser)(nil),             // 33: dc.command.v1.MetaUser
+		(*MetaUserGroup)(nil),        // 34: dc.command.v1.MetaUserGroup
+		(*MetaChangeAuth)(nil),       // 35: dc.command.v1.MetaChangeAuth
+		(*MetaLogin)(nil),            // 36: dc.command.v1.MetaLogin
+		(*MetaWebSession)(nil),       // 37: dc.command.v1.MetaWebSession
+		(*MetaSecretKey)(nil),        // 38: dc.command.v1.MetaSecretKey
+		(*MetaSecret)(nil),           // 39: dc.command.v1.MetaSecret
+		(*MetaPutSecret)(nil),        // 40: dc.command.v1.MetaPutSecret
+		nil,                          // 41: dc.command.v1.MetaMintToken.LabelsEntry
+		nil,                          // 42: dc.command.v1.MetaRegister.SetLabelsEntry
+		nil,                          // 43: dc.command.v1.MetaSetNode.SetLabelsEntry
+		nil,                          // 44: dc.command.v1.MetaNode.LabelsEntry
+		nil,                          // 45: dc.command.v1.MetaToken.LabelsEntry
+	}
+)
+
 var file_meta_proto_depIdxs = []int32{
 	10, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
 	11, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
@@ -3907,25 +4043,25 @@ var file_meta_proto_depIdxs = []int32{
 	4,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
 	35, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
 	36, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	39, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	40, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
 	27, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
 	28, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
 	29, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
 	22, // 23: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
 	24, // 24: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
 	35, // 25: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	40, // 26: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	41, // 27: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	42, // 28: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	41, // 26: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	42, // 27: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	43, // 28: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
 	22, // 29: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
 	24, // 30: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
 	25, // 31: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
 	21, // 32: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	37, // 33: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	38, // 33: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
 	0,  // 34: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
 	1,  // 35: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	43, // 36: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	44, // 37: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	44, // 36: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	45, // 37: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
 	26, // 38: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
 	31, // 39: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
 	32, // 40: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
@@ -3933,13 +4069,14 @@ var file_meta_proto_depIdxs = []int32{
 	30, // 42: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
 	33, // 43: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
 	34, // 44: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	38, // 45: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	37, // 46: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	37, // 45: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
+	39, // 46: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	38, // 47: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -3982,7 +4119,7 @@ func file_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -15,9 +15,9 @@ import (
 
 func init() {
 	rows := map[string]workerAccess{}
-	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller")
+	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller", "WebLogin")
 	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout")
-	everyMethod(rows, asUser, "dc.v1.Auth", "Read")
+	everyMethod(rows, asUser, "dc.v1.Auth", "Read", "WebLink")
 	everyMethod(rows, asUser, "dc.v1.Listeners", "State")
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
 
@@ -54,6 +54,11 @@ func checkAuth(t *testing.T, w *workerWorld) {
 			&dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(w.alice.UID), User: "alice", Node: 2}, admitted,
 		},
 		{"a user, who is still logged in", w.alice, read, &dcpb.AuthReadRequest{Path: "users/bob/status"}, succeeds},
+		{
+			"a link", w.alice, dcpb.Auth_WebLink_FullMethodName,
+			&dcpb.AuthWebLinkRequest{Hash: make([]byte, 32)}, succeeds,
+		},
+		{"a web session", w.idle, logout, &dcpb.AuthLogoutRequest{WebHash: make([]byte, 32)}, refused},
 		{"what is denied", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},
 	})
 	eventually(t, "a heartbeat that confirms the worker's logins", func(ctx context.Context) error {

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -49,11 +50,15 @@ type snapshot struct {
 	rulesVersion uint64
 	protocols    []*dcpb.AuthProtocol
 
-	logins        map[uint32]login // by local uid; nil until they have been fetched
+	logins        map[uint32]login  // by local uid; nil until they have been fetched
+	sessions      map[string]login  // of the web listener, by the hashes of their tokens
+	sessionHashes map[uint64]string // by the ids of the sessions
 	loginsVersion uint64
 	confirmed     time.Time // when the last request was sent whose answer confirmed the logins
 	stale         bool      // that is more than dc.LoginLease ago
 }
+
+func (s *snapshot) hasLogins() bool { return len(s.logins)+len(s.sessions) > 0 }
 
 type login struct {
 	principal dc.Principal
@@ -117,7 +122,7 @@ func (c *Cache) Protocol(name string) uint64 {
 }
 
 // HasLogins tells whether somebody is logged in on this node.
-func (c *Cache) HasLogins() bool { return len(c.load().logins) > 0 }
+func (c *Cache) HasLogins() bool { return c.load().hasLogins() }
 
 // needsLogins tells whether local callers are anonymous without a login.
 func (c *Cache) needsLogins(s *snapshot) bool { return c.cfg.Worker || s.rules.Enforce() }
@@ -151,6 +156,26 @@ func (c *Cache) Identify(p dc.Principal) dc.Principal {
 		p.Via = believed
 	}
 	return p
+}
+
+// WebSession gives the present rights of a session of this node's web listener, by the hash of its token. It is not
+// confirmed if the leader of meta has not vouched for it within dc.LoginLease. The error is of kind dc.Denied, or
+// dc.Unavailable if the node does not know its sessions yet.
+func (c *Cache) WebSession(ctx context.Context, hash []byte) (p dc.Principal, confirmed bool, _ error) {
+	if c.load().sessions == nil { // heartbeats do not announce them in a cluster that has never had a user
+		ctx, cancel := context.WithTimeout(ctx, startWait)
+		defer cancel()
+		_ = c.Refresh(ctx) // a failure shows below
+	}
+	s := c.load()
+	switch l, ok := s.sessions[string(hash)]; {
+	case s.sessions == nil:
+		return p, false, dc.Errorf(dc.Unavailable, "", "", "the daemon has not reached the leader of the meta group "+
+			"since it started, so it knows no sessions")
+	case ok && c.cfg.Now().Before(l.expires):
+		return l.principal, time.Since(s.confirmed) < dc.LoginLease, nil
+	}
+	return p, false, dc.Errorf(dc.Denied, "", "", "the session has ended, or is that of another node; sign in again")
 }
 
 // identifyTask keeps a task of root from being root of the cluster where logins are needed, also if it began in
@@ -226,17 +251,26 @@ func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool)
 
 // holds tells whether p's login on this node is still recorded, with at least p's rights.
 func (c *Cache) holds(s *snapshot, p dc.Principal) bool {
-	localUID := p.UID
-	if p.Via.Unchecked {
-		localUID = 0
-	}
-	l, ok := s.logins[localUID]
+	l, ok := s.loginOf(p)
 	if !ok || !c.cfg.Now().Before(l.expires) {
 		return false
 	}
 	now := l.principal.Via
 	return now.Login == p.Via.Login && now.Subject == p.Via.Subject && l.principal.UID == p.UID &&
 		(now.Admin || !p.Via.Admin)
+}
+
+// loginOf finds the login that p would have.
+func (s *snapshot) loginOf(p dc.Principal) (l login, ok bool) {
+	switch {
+	case p.Via.Web:
+		l, ok = s.sessions[s.sessionHashes[p.Via.Login]]
+	case p.Via.Unchecked:
+		l, ok = s.logins[0]
+	default:
+		l, ok = s.logins[p.UID]
+	}
+	return l, ok
 }
 
 // observes tells the requests by which an outage is examined. They are served until the login expires.

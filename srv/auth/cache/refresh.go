@@ -27,13 +27,13 @@ func (c *Cache) Hear(sent time.Time, r *dcpb.MetaHeartbeatReply) {
 	s := *c.load()
 	sameLogins := s.logins != nil && r.LoginsVersion == s.loginsVersion
 	switch {
-	case r.AuthVersion == 0 && s.rulesVersion == 0 && len(s.logins) == 0: // the cluster has never had a user
+	case r.AuthVersion == 0 && s.rulesVersion == 0 && !s.hasLogins(): // the cluster has never had a user
 		if s.logins == nil {
 			s.logins = map[uint32]login{}
 			c.publishLocked(&s, c.cfg.Worker)
 		}
 	case c.behind || c.unsaved || r.AuthVersion != s.rulesVersion || s.logins == nil,
-		!sameLogins && (r.LoginsVersion != 0 || len(s.logins) > 0):
+		!sameLogins && (r.LoginsVersion != 0 || s.hasLogins()):
 		chans.Wake(c.wake)
 	case r.AuthConfirmed && sameLogins && sent.After(s.confirmed):
 		s.confirmed = sent
@@ -107,10 +107,15 @@ func (c *Cache) install(asked time.Time, rules *dcpb.AuthRules, standing *dcpb.A
 	}
 	if standing != nil {
 		logins := map[uint32]login{}
+		s.sessions, s.sessionHashes = map[string]login{}, map[uint64]string{}
 		for _, l := range standing.Logins {
 			p := rpc.PrincipalFrom(l.Principal)
 			p.Groups = append([]uint32{}, p.Groups...) // nil would mean those of the process
-			logins[l.LocalUid] = login{p, time.UnixMilli(l.ExpiresMs)}
+			if hash := string(l.WebHash); hash != "" {
+				s.sessions[hash], s.sessionHashes[p.Via.Login] = login{p, time.UnixMilli(l.ExpiresMs)}, hash
+			} else {
+				logins[l.LocalUid] = login{p, time.UnixMilli(l.ExpiresMs)}
+			}
 		}
 		newLogins = s.logins == nil || !maps.EqualFunc(logins, s.logins, func(a, b login) bool {
 			return a.principal.Identity() == b.principal.Identity()
@@ -133,8 +138,16 @@ func (c *Cache) publishLocked(s *snapshot, changed bool) {
 		s.logins, changed = maps.Clone(s.logins), true
 		delete(s.logins, uid)
 	}
+	for hash, l := range s.sessions { // each request looks up its session, so no generation depends on them
+		if left := l.expires.Sub(now); left > 0 {
+			next = min(next, left)
+			continue
+		}
+		s.sessions = maps.Clone(s.sessions)
+		delete(s.sessions, hash)
+	}
 	lease := dc.LoginLease - time.Since(s.confirmed)
-	if stale := len(s.logins) > 0 && lease <= 0; stale != s.stale {
+	if stale := s.hasLogins() && lease <= 0; stale != s.stale {
 		s.stale, changed = stale, true
 	}
 	previous := s.changed
@@ -151,7 +164,7 @@ func (c *Cache) publishLocked(s *snapshot, changed bool) {
 	if !s.stale {
 		next = min(next, lease)
 	}
-	if len(s.logins) > 0 {
+	if s.hasLogins() {
 		c.timer = time.AfterFunc(next, c.timePassed)
 	}
 }

@@ -33,6 +33,21 @@ type Session struct {
 	LocalUID uint32    `json:"local_uid"`
 	Expires  time.Time `json:"expires"`
 	Only     []string  `json:"only,omitempty"`
+	Web      bool      `json:"web,omitempty"` // a session of the node's web listener
+}
+
+// A WebLink signs its maker in on the web listener of any member, once.
+type WebLink struct {
+	User string `json:"user"`
+	Code string `json:"code"`
+	// URL has the code. It is empty if the node has no listener at which users can sign in.
+	URL     string    `json:"url,omitempty"`
+	Expires time.Time `json:"expires"`
+}
+
+// At gives the link's address on the listener with that address.
+func (l WebLink) At(listener string) string {
+	return strings.TrimSuffix(listener, "/") + "/#/signin?code=" + l.Code
 }
 
 // A Change is a write to a file of /dc/auth, a mkdir or a removal.

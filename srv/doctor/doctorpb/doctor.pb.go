@@ -9,12 +9,13 @@
 package doctorpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	dcpb "missingos/srv/dcpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	dcpb "missingos/srv/dcpb"
 )
 
 const (
@@ -84,10 +85,11 @@ type Facts struct {
 	Disk               *Disk                  `protobuf:"bytes,11,opt,name=disk,proto3" json:"disk,omitempty"`
 	Peers              uint32                 `protobuf:"varint,12,opt,name=peers,proto3" json:"peers,omitempty"` // how many it has called
 	Unreachable        []*Unreachable         `protobuf:"bytes,13,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
-	Contains           bool                   `protobuf:"varint,14,opt,name=contains,proto3" json:"contains,omitempty"`                                     // it contains its tasks: it is a worker, or the mode is enforce
-	ContainmentGaps    []string               `protobuf:"bytes,15,rep,name=containment_gaps,json=containmentGaps,proto3" json:"containment_gaps,omitempty"` // with contains; each is "fault; advice"
-	FuseTimeout        string                 `protobuf:"bytes,16,opt,name=fuse_timeout,json=fuseTimeout,proto3" json:"fuse_timeout,omitempty"`             // the kernel limits how long a request may wait: "fault; advice"
-	Indexed            bool                   `protobuf:"varint,17,opt,name=indexed,proto3" json:"indexed,omitempty"`                                       // updatedb is installed, and would walk the mount
+	Contains           bool                   `protobuf:"varint,14,opt,name=contains,proto3" json:"contains,omitempty"`                                        // it contains its tasks: it is a worker, or the mode is enforce
+	ContainmentGaps    []string               `protobuf:"bytes,15,rep,name=containment_gaps,json=containmentGaps,proto3" json:"containment_gaps,omitempty"`    // with contains; each is "fault; advice"
+	FuseTimeout        string                 `protobuf:"bytes,16,opt,name=fuse_timeout,json=fuseTimeout,proto3" json:"fuse_timeout,omitempty"`                // the kernel limits how long a request may wait: "fault; advice"
+	Indexed            bool                   `protobuf:"varint,17,opt,name=indexed,proto3" json:"indexed,omitempty"`                                          // updatedb is installed, and would walk the mount
+	WebWithoutLogin    bool                   `protobuf:"varint,18,opt,name=web_without_login,json=webWithoutLogin,proto3" json:"web_without_login,omitempty"` // the mode is enforce, and the web listener serves callers who have not signed in
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -237,6 +239,13 @@ func (x *Facts) GetFuseTimeout() string {
 func (x *Facts) GetIndexed() bool {
 	if x != nil {
 		return x.Indexed
+	}
+	return false
+}
+
+func (x *Facts) GetWebWithoutLogin() bool {
+	if x != nil {
+		return x.WebWithoutLogin
 	}
 	return false
 }
@@ -415,7 +424,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\n" +
 	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\fheader.proto\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xce\x04\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xfa\x04\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -435,7 +444,8 @@ const file_doctor_proto_rawDesc = "" +
 	"\bcontains\x18\x0e \x01(\bR\bcontains\x12)\n" +
 	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\x12!\n" +
 	"\ffuse_timeout\x18\x10 \x01(\tR\vfuseTimeout\x12\x18\n" +
-	"\aindexed\x18\x11 \x01(\bR\aindexed\"\x9a\x02\n" +
+	"\aindexed\x18\x11 \x01(\bR\aindexed\x12*\n" +
+	"\x11web_without_login\x18\x12 \x01(\bR\x0fwebWithoutLogin\"\x9a\x02\n" +
 	"\x04Disk\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x1b\n" +
 	"\tin_memory\x18\x02 \x01(\bR\binMemory\x12\x1d\n" +
@@ -470,14 +480,17 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_doctor_proto_goTypes = []any{
-	(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
-	(*Facts)(nil),          // 1: dc.doctor.v1.Facts
-	(*Disk)(nil),           // 2: dc.doctor.v1.Disk
-	(*Unreachable)(nil),    // 3: dc.doctor.v1.Unreachable
-	(*dcpb.Header)(nil),    // 4: dc.v1.Header
-}
+var (
+	file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+	file_doctor_proto_goTypes  = []any{
+		(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
+		(*Facts)(nil),          // 1: dc.doctor.v1.Facts
+		(*Disk)(nil),           // 2: dc.doctor.v1.Disk
+		(*Unreachable)(nil),    // 3: dc.doctor.v1.Unreachable
+		(*dcpb.Header)(nil),    // 4: dc.v1.Header
+	}
+)
+
 var file_doctor_proto_depIdxs = []int32{
 	4, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
 	2, // 1: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk

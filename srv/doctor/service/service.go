@@ -32,6 +32,8 @@ type Service struct {
 	doctorpb.UnimplementedNodeServer
 	Env   *tree.Env
 	Tasks *driver.Driver // nil if the node runs no tasks
+	// OpenWeb says that the node has a web listener that serves callers who have not signed in.
+	OpenWeb bool
 }
 
 // Register adds what other nodes call.
@@ -80,6 +82,7 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
 	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
 	facts.Disk.Shortage = env.Disk().Shortage
+	facts.WebWithoutLogin = s.OpenWeb && env.Auth.Rules().Enforce()
 	if env.NoMount {
 		facts.FuseProblem, facts.Indexed = "", false
 	}

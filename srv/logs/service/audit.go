@@ -101,6 +101,8 @@ func auditSource(who dc.Principal) string {
 	switch via := who.Via; {
 	case who.Daemon():
 		return store.DaemonSource
+	case who.SignedIn():
+		return "user:" + word(via.User) + ",web"
 	case via != nil && via.Web:
 		return "web"
 	case via != nil && via.User != "":

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/auth/authclient"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/account"
 	"missingos/srv/dc/file"
 	"missingos/srv/internal/frontend"
 	"missingos/srv/tree"
@@ -41,6 +42,14 @@ func (b *set) authTree() tree.Tree {
 			},
 			Protocols: frontend.NewReporter(env),
 			Task:      b.taskOf,
+			WebLink: func(ctx context.Context) (account.WebLink, error) {
+				link, err := service.WebLink(ctx)
+				if b.web != nil && !env.Worker {
+					self, _ := env.Directory.Member(env.Node)
+					link.URL = link.At(b.web.URL(self.Address))
+				}
+				return link, err
+			},
 			Stat: func(ctx context.Context, names []string) iter.Seq[authfs.File] {
 				if names[0] == "data" {
 					return b.statData(ctx, names[1:])

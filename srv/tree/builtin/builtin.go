@@ -75,6 +75,7 @@ type set struct {
 	registry *svc.Service // made by the jobs tree, on whose leader it runs
 	services *svc.Cache
 
+	web       *web.Server // nil without --web
 	processes proc.Lister
 	host      *host.Host
 	traces    trace.Reader

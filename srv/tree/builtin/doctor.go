@@ -9,6 +9,7 @@ import (
 func (b *set) doctorTree() tree.Tree {
 	return tree.Tree{Name: "doctor", Open: func(env *tree.Env) (tree.Parts, error) {
 		s := &service.Service{Env: env, Tasks: b.tasks}
+		s.OpenWeb = b.settings.Web.Enabled() && !b.settings.Web.LoginRequired
 		return tree.Parts{Register: s.Register, RegisterAdmin: s.RegisterAdmin}, nil
 	}}
 }

@@ -50,9 +50,10 @@ func (b *set) svcTree() tree.Tree {
 		})
 		registrar.Resume(env.Inherited)
 		discovery := &metrics.Discovery{Jobs: b.jobs}
+		overHTTP := asFile(env, "svc/.dc/prometheus.json", discovery)
 		return tree.Parts{
 			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(services, discovery.Targets, registrar)},
-			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": discovery},
+			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": overHTTP},
 			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
 			Run:   []tree.Loop{b.services.Run, registrar.Run},
 			Start: func() error { return listening(sockets.Start()) },

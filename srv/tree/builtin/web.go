@@ -3,8 +3,11 @@ package builtin
 import (
 	"context"
 	"net/http"
+	"strings"
 
+	"missingos/srv/auth/authclient"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/srv/tree"
 	"missingos/srv/web"
 	"missingos/srv/web/page"
@@ -22,12 +25,22 @@ func (b *set) webTree() tree.Tree {
 		for pattern, handler := range env.HTTP() {
 			mux.Handle(pattern, handler)
 		}
-		server, err := web.Listen(b.settings.Web, web.Site{
+		site := web.Site{
 			Node: env.Node, Worker: env.Worker, Log: env.Log, Ready: env.Ready, Page: page.Assets, Handler: mux,
-		})
+			Observes: func(path string) bool {
+				return path == "/metrics" || strings.HasPrefix(path, "/api/v1/") || page.Observes(path)
+			},
+		}
+		if !env.Worker {
+			users := authclient.New(env.Client)
+			users.Format012, users.Format013 = env.Format012, env.Format013
+			site.Users, site.Sessions = users, env.Auth
+		}
+		server, err := web.Listen(b.settings.Web, site)
 		if err != nil {
 			return tree.Parts{}, err
 		}
+		b.web = server
 		return tree.Parts{Run: []tree.Loop{func(context.Context) { server.Serve() }}, Close: server.Close}, nil
 	}}
 }
@@ -35,7 +48,10 @@ func (b *set) webTree() tree.Tree {
 func (b *set) pageSources(env *tree.Env) page.Sources {
 	return page.Sources{
 		Cluster: env.Cluster, Node: env.Name, Version: env.Version, HasToken: b.settings.Web.Token != "", Now: env.Now,
-		Status: env.Meta.ClusterStatus, KnownStatus: env.KnownStatus, Authorize: env.Authorize,
+		Status: func(ctx context.Context) (*dcpb.MetaStatusReply, error) { // all callers share the answer
+			return env.Meta.ClusterStatus(dc.WithPrincipal(ctx, dc.System(env.Node)))
+		},
+		KnownStatus: env.KnownStatus, Authorize: env.Authorize, Rules: env.Auth.Rules,
 		Down: func(id dc.NodeID) bool {
 			m, _ := env.Directory.Member(id)
 			return m.Down
@@ -43,4 +59,16 @@ func (b *set) pageSources(env *tree.Env) page.Sources {
 		Size: func() int { return len(env.Directory.Members()) },
 		Jobs: b.jobs, Processes: b.processes, Metrics: b.metrics, Logs: b.logs, Traces: b.traces,
 	}
+}
+
+// asFile serves a route to the callers who may read the file that has the same content.
+func asFile(env *tree.Env, path string, handler http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		who, _ := dc.PrincipalOf(r.Context())
+		if err := env.Authorize(who, dc.VerbRead, path); err != nil {
+			http.Error(w, err.Error(), http.StatusForbidden)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	})
 }

@@ -53,7 +53,7 @@ type status struct {
 	rows []nodeRow // those that are not up come first
 }
 
-// statusCache shares one status among all callers, since every user may read it.
+// statusCache shares one status among all callers who may read /dc/nodes.
 type statusCache struct {
 	turn    chan struct{} // holds a value while a caller uses the fields below
 	status  *status
@@ -158,7 +158,7 @@ func (p *page) nodes(ctx context.Context, q url.Values) (nodeList, error) {
 	}
 	list, words := nodeList{Quorum: s.Quorum, Nodes: []nodeRow{}}, searchWords(q)
 	for _, n := range s.rows {
-		if !matches(words, append([]string{n.Name, n.State, n.Address, n.Version}, n.Labels...)) {
+		if !matches(words, append([]string{n.Name, n.State, n.Address, n.Version}, n.Labels...)) || p.hides(ctx, n) {
 			continue
 		}
 		if list.Total++; list.Total > int(from) && len(list.Nodes) < pageRows {
@@ -181,7 +181,16 @@ func (p *page) node(ctx context.Context, q url.Values) (nodeList, error) {
 	if i < 0 {
 		return nodeList{}, dc.Errorf(dc.NotFound, "", "", "the cluster has no node called %.80q", name)
 	}
+	if p.hides(ctx, s.rows[i]) {
+		return nodeList{}, dc.Errorf(dc.Denied, "", "", "the policy does not let you read /dc/nodes/%s", name)
+	}
 	return nodeList{Quorum: s.Quorum, Total: 1, Nodes: s.rows[i : i+1]}, nil
+}
+
+// hides tells whether the policy denies the caller a file from which the row of a node is made.
+func (p *page) hides(ctx context.Context, n nodeRow) bool {
+	who, _ := dc.PrincipalOf(ctx)
+	return p.Rules != nil && !p.Rules().Decide(who, dc.VerbRead, "nodes/"+n.Name+"/status", false).Allow
 }
 
 // maxWords bounds the work of a search. Further words are ignored.

@@ -6,9 +6,11 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
@@ -29,10 +31,11 @@ const (
 // Sources are where the page reads. Each takes the caller's principal from its ctx.
 type Sources struct {
 	Cluster, Node, Version string
-	HasToken               bool // signing in is possible
+	HasToken               bool // the listener has root's token
 	Now                    func() time.Time
 
-	// Status asks the leader of the meta group, and KnownStatus answers from what this node knows.
+	// Status asks the leader of the meta group, and KnownStatus answers from what this node knows. Callers share the
+	// answers, so they must not depend on the principal.
 	Status      func(context.Context) (*dcpb.MetaStatusReply, error)
 	KnownStatus func() *dcpb.AdminStatusReply
 	// Down reports whether this node has found another one unreachable.
@@ -41,6 +44,8 @@ type Sources struct {
 	Size func() int
 	// Authorize, if set, is asked before the state of nodes is shown. The other sources check for themselves.
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+	// Rules, if set, say which nodes are hidden from a caller.
+	Rules func() *policy.Rules
 
 	Jobs      Jobs
 	Processes proc.Lister
@@ -49,7 +54,7 @@ type Sources struct {
 	Traces    trace.Reader
 }
 
-// Jobs is what the page needs of client.Jobs. Every user may read all of it.
+// Jobs is what the page needs of client.Jobs. The service leaves out what the caller may not read.
 type Jobs interface {
 	List(ctx context.Context, after string, limit int) ([]*work.Job, error)
 	Named(ctx context.Context, name string) (*work.Job, error)
@@ -79,6 +84,15 @@ func Data(sources Sources) http.Handler {
 	mux.Handle("GET /ui/slow", serveJSON(p.slow))
 	mux.Handle("GET /ui/trace", serveJSON(p.trace))
 	return mux
+}
+
+// Observes tells whether a path only reads what is needed to examine an outage.
+func Observes(path string) bool {
+	switch strings.TrimPrefix(path, "/ui/") {
+	case "session", "health", "nodes", "node", "processes", "alerts", "plot", "log", "slow", "trace":
+		return true
+	}
+	return false
 }
 
 // An answer is the body of every reply. A mistyped query or a missing quorum is something for the page to show, so it
@@ -117,11 +131,21 @@ type session struct {
 	Nodes    int    `json:"nodes"`
 	Root     bool   `json:"root"`
 	HasToken bool   `json:"hasToken"`
+	User     string `json:"user"` // empty without a session
+	UID      uint32 `json:"uid"`
+	Admin    bool   `json:"admin"`
 }
 
 func (p *page) session(ctx context.Context, _ url.Values) (session, error) {
 	who, _ := dc.PrincipalOf(ctx)
-	return session{p.Cluster, p.Node, p.Version, p.Size(), who.UID == 0, p.HasToken}, nil
+	s := session{
+		Cluster: p.Cluster, Node: p.Node, Version: p.Version, Nodes: p.Size(), Root: who.UID == 0, HasToken: p.HasToken,
+		UID: who.UID,
+	}
+	if who.SignedIn() {
+		s.User, s.Admin = who.Via.User, who.Via.Admin
+	}
+	return s, nil
 }
 
 // missing is the nodes that did not answer.

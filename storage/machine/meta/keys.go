@@ -19,6 +19,7 @@ import (
 //	u<name>             MetaUser
 //	p<name>             MetaUserGroup
 //	l<node><uid>        MetaLogin
+//	l<node><2^32><hash> MetaLogin: a web session, or a link
 const (
 	rowNode       = 'n'
 	rowToken      = 't'

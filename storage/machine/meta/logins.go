@@ -30,6 +30,23 @@ func loginKey(node uint64, uid uint32) []byte {
 	return tuple.AppendUint(tuple.AppendUint([]byte{rowLogin}, node), uint64(uid))
 }
 
+func webLoginKey(node uint64, hash []byte) []byte {
+	return append(tuple.AppendUint(tuple.AppendUint([]byte{rowLogin}, node), 1<<32), hash...)
+}
+
+func keyOfLogin(l *command.MetaLogin) []byte {
+	if l.Web != nil {
+		return webLoginKey(l.Node, l.Web.Hash)
+	}
+	return loginKey(l.Node, l.LocalUid)
+}
+
+// WebLogin reads the record of a web session or of a link by its hash. It may have ended or expired.
+func WebLogin(r storage.Reader, node dc.NodeID, hash []byte) (*command.MetaLogin, bool) {
+	l := &command.MetaLogin{}
+	return l, codec.Load(r, webLoginKey(uint64(node), hash), l)
+}
+
 // Login reads the record of a local uid on a node. It may have ended or expired.
 func Login(r storage.Reader, node dc.NodeID, uid uint32) (*command.MetaLogin, bool) {
 	l := &command.MetaLogin{}
@@ -55,7 +72,7 @@ func Logins(r storage.Reader, node dc.NodeID) iter.Seq[*command.MetaLogin] {
 // DropLogins deletes all logins.
 func DropLogins(tx storage.Tx) {
 	for _, l := range slices.Collect(Logins(tx, 0)) {
-		tx.Delete(loginKey(l.Node, l.LocalUid))
+		tx.Delete(keyOfLogin(l))
 	}
 }
 
@@ -68,16 +85,24 @@ func login(tx storage.Tx, op *command.MetaLogin) (*command.MetaResult, error) {
 	if _, err := activeNode(tx, "login", node); err != nil {
 		return nil, err
 	}
-	if old, ok := Login(tx, node, op.LocalUid); ok && op.IssuedMs <= old.IssuedMs {
+	switch old, ok := Login(tx, node, op.LocalUid); {
+	case op.Web != nil:
+		if err := useLink(tx, op); err != nil {
+			return nil, err
+		}
+	case ok && op.IssuedMs <= old.IssuedMs:
 		return nil, dc.Errorf(dc.Denied, "login", op.User, "this statement or a later one has been used already")
+	case len(old.WebNodes) > 0:
+		tx.Emit(old) // its web sessions end with it
 	}
 	op.Id = op.Node<<loginIndexBits | uint64(tx.Index())
 	swept := 0
 	for _, l := range slices.Collect(Logins(tx, node)) {
 		op.Id = max(op.Id, l.Id+1) // commands can share an index
 		over := l.Ended || l.ExpiresMs <= tx.Clock()
-		if over && l.IssuedMs+keepLogin.Milliseconds() <= tx.Clock() && swept < maxSweptLogins {
-			tx.Delete(loginKey(l.Node, l.LocalUid))
+		replayable := l.Web == nil && l.IssuedMs+keepLogin.Milliseconds() > tx.Clock()
+		if over && !replayable && swept < maxSweptLogins {
+			tx.Delete(keyOfLogin(l))
 			swept++
 		}
 	}
@@ -85,9 +110,29 @@ func login(tx storage.Tx, op *command.MetaLogin) (*command.MetaResult, error) {
 	return &command.MetaResult{}, nil
 }
 
-// logout ends the login of a local uid, if op has its id or none.
+// useLink ends the link of a new web session, and notes in the link's login which node depends on it.
+func useLink(tx storage.Tx, session *command.MetaLogin) error {
+	if len(session.Web.LinkHash) == 0 {
+		return nil
+	}
+	origin := dc.NodeID(session.Web.Origin)
+	link, ok := WebLogin(tx, origin, session.Web.LinkHash)
+	if !ok || link.Ended {
+		return dc.Errorf(dc.Denied, "login", session.User, "the link has been used already")
+	}
+	link.Ended = true
+	putLogin(tx, link)
+	parent, ok := Login(tx, origin, session.LocalUid)
+	if ok && parent.Id == session.Web.Parent && !slices.Contains(parent.WebNodes, session.Node) {
+		parent.WebNodes = append(parent.WebNodes, session.Node)
+		putLogin(tx, parent)
+	}
+	return nil
+}
+
+// logout ends the login of a local uid or a web session, if op has its id or none.
 func logout(tx storage.Tx, op *command.MetaLogin) *command.MetaResult {
-	if l, ok := Login(tx, dc.NodeID(op.Node), op.LocalUid); ok && !l.Ended && (op.Id == 0 || op.Id == l.Id) {
+	if l := (&command.MetaLogin{}); codec.Load(tx, keyOfLogin(op), l) && !l.Ended && (op.Id == 0 || op.Id == l.Id) {
 		l.Ended = true
 		putLogin(tx, l)
 	}
@@ -95,6 +140,6 @@ func logout(tx storage.Tx, op *command.MetaLogin) *command.MetaResult {
 }
 
 func putLogin(tx storage.Tx, l *command.MetaLogin) {
-	tx.Set(loginKey(l.Node, l.LocalUid), codec.Encode(l))
+	tx.Set(keyOfLogin(l), codec.Encode(l))
 	tx.Emit(l)
 }

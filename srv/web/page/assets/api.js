@@ -1,7 +1,7 @@
 // Requests to the node. The token stays in sessionStorage: a cookie would also go to every other port of the host.
 
 /** What the node said about itself and the caller. */
-export const session = { nodes: 0, root: false, hasToken: false };
+export const session = { nodes: 0, root: false, user: '', uid: null, admin: false };
 
 export class Failure extends Error {
   /** kind is that of the daemon's error, or "refused" for a matter of the token, or "unreachable". */
@@ -26,13 +26,14 @@ export function encode(params) {
   return given.length ? '?' + new URLSearchParams(given) : '';
 }
 
-/** Returns the data of /ui/NAME, or throws a Failure. */
-export async function read(name, params, signal, token = storedToken()) {
+/** Returns the JSON of a path, or throws a Failure. With a form, which is an object of strings, it posts that. */
+export async function request(path, { form, signal, token = storedToken() } = {}) {
   const headers = token ? { Authorization: 'Bearer ' + token } : {};
   const signals = [AbortSignal.timeout(70_000), ...(signal ? [signal] : [])];
+  const post = form && { method: 'POST', body: new URLSearchParams(form) };
   let response, text;
   try {
-    response = await fetch('ui/' + name + encode(params), { headers, signal: AbortSignal.any(signals) });
+    response = await fetch(path, { headers, signal: AbortSignal.any(signals), ...post });
     text = await response.text();
   } catch {
     throw new Failure('This node does not answer. Every node that runs with --web has the same page.', 'unreachable');
@@ -41,7 +42,12 @@ export async function read(name, params, signal, token = storedToken()) {
     const kind = [401, 403].includes(response.status) ? 'refused' : 'unreachable';
     throw new Failure(text.trim().slice(0, 300) || `HTTP status ${response.status}`, kind);
   }
-  const answer = JSON.parse(text);
+  return JSON.parse(text);
+}
+
+/** Returns the data of /ui/NAME, or throws a Failure. */
+export async function read(name, params, signal, token) {
+  const answer = await request('ui/' + name + encode(params), { signal, token });
   if (answer.error) throw new Failure(answer.error, answer.kind);
   return answer.data;
 }

@@ -82,10 +82,10 @@ export function remarks(notes) {
     el('details.remarks', el('summary', `${plural(notes.length, 'note')} on this answer`), notes.map(n => el('p', n)));
 }
 
-/** Tells a caller without the token what it is not shown. */
+/** Tells a caller what it is not shown. */
 export function tokenNotice(what) {
-  if (session.root) return null;
-  const how = session.hasToken ? 'Sign in to see them.' : 'Start dcd with --web-token-file to be able to sign in.';
+  if (session.root || session.admin) return null;
+  const how = session.user ? 'You see your own.' : 'Sign in to see them.';
   return notice('info', `${what} are only for their owners and root. ${how}`);
 }
 

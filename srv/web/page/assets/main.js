@@ -1,6 +1,6 @@
-// Chooses the view from the address, and signs in and out.
+// Chooses the view from the address.
 
-import { read, session, storedToken, storeToken } from './api.js';
+import { session, storedToken } from './api.js';
 import { el, empty, fill, heading, keepingFocus, link, notice } from './dom.js';
 import { healthView } from './health.js';
 import { jobsView, jobView } from './jobs.js';
@@ -9,6 +9,7 @@ import { nodesView, nodeView } from './nodes.js';
 import { leaveView } from './panel.js';
 import { plotsView } from './plots.js';
 import { processesView } from './processes.js';
+import { arrivesToSignIn, endSession, handleSignIn, identify, signInView } from './signin.js';
 import { slowView, traceView } from './traces.js';
 
 /** The views by name, each with the section of the navigation that it belongs to. */
@@ -28,6 +29,7 @@ const views = new Map([
 const byId = id => document.getElementById(id);
 const main = byId('view');
 let failure = null; // why there is no session
+let admitted = false;
 
 function unknownView() {
   return [heading('No such page'), empty('Go to ', link('the cluster’s health', ''), '.')];
@@ -41,7 +43,7 @@ function failedView() {
 
 function route(event) {
   const [, name, query] = /^#?\/?([^?]*)\??(.*)$/.exec(location.hash);
-  const [view, section] = failure ? [failedView] : views.get(name) ?? [unknownView];
+  const [view, section] = failure ? [failedView] : !admitted ? [signInView] : views.get(name) ?? [unknownView];
   leaveView();
   const params = Object.fromEntries(new URLSearchParams(query));
   const stayed = keepingFocus(main, () => fill(main, view(params)));
@@ -57,56 +59,33 @@ function route(event) {
 
 async function start() {
   try {
-    Object.assign(session, await read('session', {}));
+    admitted = await identify();
     failure = null;
-    fill(byId('about'), `Served by ${session.node} · cluster ${session.cluster} · dcd ${session.version} · ` +
-      'read-only · times are UTC');
+    fill(byId('about'), admitted &&
+      `Served by ${session.node} · cluster ${session.cluster} · dcd ${session.version} · times are UTC`);
   } catch (error) {
-    if (error.kind === 'refused' && storedToken()) { // the node has another token now
-      storeToken(null);
-      return start();
-    }
     failure = error;
-    Object.assign(session, { root: false, hasToken: error.kind === 'refused' });
   }
-  fill(byId('who'), session.root ? 'root' : 'Not signed in');
-  fill(byId('sign'), session.root ? 'Sign out' : 'Sign in').hidden = !session.hasToken;
   route();
 }
 
-async function signIn(event) {
-  event.preventDefault();
-  const token = byId('token').value.trim();
-  try {
-    if (!/^[!-~]+$/.test(token)) throw new Error('The token is wrong'); // it would not fit into a header
-    await read('session', {}, null, token);
-  } catch (error) {
-    fill(byId('refused'), error.message).hidden = false;
-    return;
-  }
-  storeToken(token);
-  byId('dialog').close();
-  start();
-}
-
-byId('sign').addEventListener('click', () => {
-  if (!session.root) return byId('dialog').showModal();
-  storeToken(null);
+function clear() {
   leaveView();
   fill(main);
-  start();
-});
-byId('sign-in').addEventListener('submit', signIn);
-byId('cancel').addEventListener('click', () => byId('dialog').close());
-byId('dialog').addEventListener('close', () => {
-  byId('token').value = '';
-  byId('refused').hidden = true;
-});
+}
+
+handleSignIn(clear, start);
 addEventListener('refused', () => {
   if (!storedToken()) return;
-  storeToken(null);
+  endSession();
+  clear();
   start();
 });
 await start();
-addEventListener('hashchange', route);
+addEventListener('hashchange', event => {
+  if (!arrivesToSignIn()) return route(event);
+  byId('dialog').close();
+  clear();
+  start();
+});
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => route()); // plots are drawn in its colors
