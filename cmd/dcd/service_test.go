@@ -32,6 +32,7 @@ func TestTheSettingsFileAndTheHelpHaveEveryFlagOfRun(t *testing.T) {
 	}
 	// The values of the file must be valid together, so run gets as far as the directory without a node.
 	settings["DCD_DIR"], settings["DCD_WEB_TOKEN_FILE"] = t.TempDir(), ""
+	settings["DCD_WEB_CERT"], settings["DCD_WEB_KEY"] = "", ""
 	var variables []string
 	lookupEnv = func(name string) (string, bool) {
 		variables = append(variables, name)
