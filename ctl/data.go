@@ -24,7 +24,7 @@ func dataCommands() []*Command {
 			Exits:   ", 3 some blocks have too few copies, 4 some blocks have no copy on a node that is up",
 			Run:     runDataStatus,
 		},
-		dataCheckCommand(),
+		dataCheckCommand(), dataRollbackCommand(),
 	}, dataGroupCommands()...)...)
 }
 

@@ -111,6 +111,7 @@ func actions() []action {
 		{"remove-tree", "NAME", (*FS).removeTree},
 		{"snapshot", "NAME", (*FS).takeSnapshot},
 		{"drop-snapshot", "NAME", (*FS).dropSnapshot},
+		{"rollback", "NAME", (*FS).rollBack},
 	}
 }
 
@@ -126,7 +127,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 		}}
 	}
 	return synth.Ctl(key, synth.CtlSpec{
-		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone",
+		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone rollback",
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
 	})
 }

@@ -91,6 +91,7 @@ type shared struct {
 	watches watchCount
 
 	inlinePause inlinePause
+	rollbacks   sync.Map // the *rollback.Progress of each directory that this node is rolling back
 
 	cfg        Config
 	claims     Claims        // nil: the service has none

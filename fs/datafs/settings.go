@@ -82,5 +82,5 @@ func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Co
 			text = fmt.Appendf(text, "# %s\n", oneColumn.Replace(err.Error()))
 		}
 	}
-	return text, nil
+	return append(text, f.rollbackLine(dir)...), nil
 }

@@ -42,8 +42,8 @@ type CtlSpec struct {
 	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as
 	// their own, because the kernel would let only its owner write it.
 	AdminPath string
-	// Long names a command that may take any time. Its ctx has no deadline, and ends when a signal asks the caller to
-	// stop, or at a restart. It must then fail without any effect or succeed, because the next daemon runs it again.
+	// Long names the commands that may take any time, separated by spaces. Their ctx has no deadline, and ends when a
+	// signal asks the caller to stop, or at a restart. It must then be safe for the next daemon to run them again.
 	Long string
 }
 
@@ -106,9 +106,11 @@ func (h *ctlHandle) Suspend(context.Context) (json.RawMessage, error) {
 
 func (h *ctlHandle) CrashState() (json.RawMessage, bool) { return crashedState, !h.cut.Load() }
 
-// mayTakeLong tells whether a write may contain the command CtlSpec.Long.
+// mayTakeLong tells whether a write may contain a command of CtlSpec.Long.
 func (h *ctlHandle) mayTakeLong(data []byte) bool {
-	return h.ctl.s.Long != "" && bytes.Contains(data, []byte(h.ctl.s.Long))
+	return slices.ContainsFunc(strings.Fields(h.ctl.s.Long), func(name string) bool {
+		return bytes.Contains(data, []byte(name))
+	})
 }
 
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
@@ -180,10 +182,11 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 
 // do gives an ordinary command a deadline if it shares its write with a long one.
 func (f *ctlFile) do(ctx context.Context, c Command, args []string) error {
-	if c.Name == f.s.Long {
+	long := slices.Contains(strings.Fields(f.s.Long), c.Name)
+	if long {
 		defer beginLongChange(ctx)()
 	}
-	if _, bounded := ctx.Deadline(); bounded || c.Name == f.s.Long {
+	if _, bounded := ctx.Deadline(); bounded || long {
 		return c.Do(ctx, args)
 	}
 	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)

@@ -57,7 +57,12 @@ func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
 	if err := d.c.cfg.Format012.Check(); err != nil {
 		return err
 	}
-	source, snapshot, err := d.findSource(ctx, c.Base, c.Source)
+	source, snapshot := file.Attr{}, c.Snapshot
+	if snapshot != 0 {
+		source, err = d.InSnapshot(snapshot).Stat(ctx, c.Base)
+	} else {
+		source, snapshot, err = d.findSource(ctx, c.Base, c.Source)
+	}
 	if err != nil {
 		return dc.Wrap(err, "clone", c.Source)
 	}

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-func TestOperationsGuideOnDisks(t *testing.T) {
+func TestOperationsGuideOnDisksAndRollback(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
 	t.Parallel()
 	c := up(t, 10*time.Second)
 	followGuide(t, c, "../../docs/operations.md#Use several disks", "DISK="+filepath.Join(c.Dir, "disk1"))
+	followGuide(t, c, "../../docs/operations.md#Roll a directory back")
 }

@@ -7,6 +7,8 @@ type TreeClone struct {
 	// Source is a relative path that begins in the directory Base. It may lead through one .dc/snapshots/NAME.
 	Base   Ino
 	Source string
+	// Snapshot, if set, says that the source is Base as of that snapshot. The caller must be able to reach it.
+	Snapshot SnapshotID
 	// The copy gets Name in Dir.
 	Dir  Ino
 	Name string
