@@ -52,6 +52,7 @@ func (f *fileTree) changeAny() error {
 	offer(3, true, names, f.remove)
 	offer(1, f.has(snapshots) && small, dirs, f.snapshot)
 	offer(1, true, f.model.paths(isSnapshot), f.dropSnapshot)
+	offer(3, small, f.model.paths(isSnapshot), f.rollBack)
 	offer(2, f.has(clones) && small, f.model.paths(func(path string) bool { return path != "" }), f.clone)
 	offer(1, f.has(replicas), dirs, f.setReplicas)
 	offer(1, f.quota, files, f.exceedQuota)
@@ -223,6 +224,53 @@ func (f *fileTree) dropSnapshot(snapshot string) error {
 	})
 }
 
+// rollBack also checks the snapshot that undoes it, and drops that.
+func (f *fileTree) rollBack(snapshot string) error {
+	dir, name, _ := strings.Cut(snapshot, snapshotsDir)
+	old, kept := f.model.copyOf(snapshot), tree{}
+	for path, i := range f.model {
+		owner, _, _ := strings.Cut(path, snapshotsDir)
+		below, inside := strings.CutPrefix(owner+"/", dir+"/")
+		if !inside || isLive(path) {
+			continue
+		}
+		if was := old[strings.TrimSuffix("/"+below, "/")]; was == nil || !was.mode.IsDir() {
+			return nil // a directory that has snapshots cannot be removed
+		}
+		kept[path] = i
+	}
+	if f.model.linksOutOf(dir) { // whether such a link stays depends on times, which the model does not have
+		return nil
+	}
+	f.model.cut(dir)
+	f.model.paste(dir, old)
+	maps.Copy(f.model, kept)
+	return f.change(version{rollback: true}, "rollback "+snapshot, func(top string) error {
+		err := control(top+dir, "rollback "+name)
+		if err != nil {
+			return err
+		}
+		undo, err := os.ReadDir(top + dir + snapshotsDir)
+		if err != nil {
+			return err
+		}
+		// It sorts first, and must have the state from before.
+		got, want := listing{}, listing{}
+		if err := got.read(top, dir+snapshotsDir+undo[0].Name()); err != nil {
+			return err
+		}
+		for path, i := range f.latest().listing {
+			if rest, ok := strings.CutPrefix(path+"/", dir+"/"); ok && isLive(path) {
+				want[strings.TrimSuffix(dir+snapshotsDir+undo[0].Name()+"/"+rest, "/")] = i
+			}
+		}
+		if wrong := got.differences(want, nil); len(wrong) > 0 {
+			return errors.New(strings.Join(wrong, "\n"))
+		}
+		return control(top+dir, "drop-snapshot "+undo[0].Name())
+	})
+}
+
 func (f *fileTree) clone(from string) error {
 	part, to := f.model.copyOf(from), f.newPath("")
 	f.model.paste(to, part)
@@ -233,6 +281,9 @@ func (f *fileTree) clone(from string) error {
 
 func (f *fileTree) setReplicas(dir string) error {
 	line := "replicas " + pick(f.random, "1", "2", "3", "inherit")
+	if line == "replicas 1" && f.losesDisk() {
+		line = "replicas 2"
+	}
 	return f.change(version{}, line+" for "+dir, func(top string) error { return control(top+dir, line) })
 }
 

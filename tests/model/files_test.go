@@ -37,14 +37,15 @@ type fileTree struct {
 
 // A version is the result of a change.
 type version struct {
-	kind    string // the first word of its description
-	failed  bool
-	listing listing
-	usage   usage
-	write   bool // it may have been applied in part
-	trashed *trashed
-	called  time.Time
-	durable time.Time // since when it or a later version is known to be; zero if never
+	kind     string // the first word of its description
+	failed   bool
+	listing  listing
+	usage    usage
+	write    bool // it may have been applied in part
+	rollback bool // likewise
+	trashed  *trashed
+	called   time.Time
+	durable  time.Time // since when it or a later version is known to be; zero if never
 }
 
 // trashed is a file or directory that a change has moved to the trash.
@@ -104,9 +105,14 @@ func startFiles(w *world) workload {
 	}
 	return workload{
 		check: func() {
-			changes := 0
+			changes, rollbacks := 0, 0
 			for _, f := range trees {
 				changes += len(f.versions) - 1
+				for _, v := range f.versions {
+					if v.rollback {
+						rollbacks++
+					}
+				}
 				now := time.Now()
 				f.check(w.mount(f.writer), span{now, now})
 				f.check(w.mount(1+f.writer%daemons.Nodes), span{now, now})
@@ -114,7 +120,7 @@ func startFiles(w *world) workload {
 			if err := checkEachKindWorks(trees); err != nil {
 				w.fail("files", err)
 			}
-			w.t.Logf("files: %d changes in %d trees", changes, len(trees))
+			w.t.Logf("files: %d changes in %d trees, with %d rollbacks", changes, len(trees), rollbacks)
 		},
 		checkRestored: func(mount string, backup span) {
 			for _, f := range trees {
@@ -285,6 +291,8 @@ func (f *fileTree) check(mount string, when span) {
 				}
 			} else if i < most && f.versions[i+1].write &&
 				len(got.differences(f.versions[i].listing, f.versions[i+1].listing)) == 0 {
+				return nil
+			} else if i < most && f.versions[i+1].rollback && got.mixes(f.versions[i].listing, f.versions[i+1].listing) {
 				return nil
 			}
 		}

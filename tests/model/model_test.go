@@ -71,6 +71,7 @@ func run(t *testing.T, p plan) {
 	t.Log(p)
 	o := &operator{Cluster: daemons.Start(t, p.scale, ""), plan: p, random: rand.New(rand.NewPCG(p.seed, 1))}
 	defer o.checkLogs()
+	o.AddStores()
 	if p.has(groups) {
 		o.mustDcctl(1, "data", "spread", "--dirs", pick(o.random, "top", "all"))
 	}

@@ -82,8 +82,16 @@ func newPlan(seed uint64) plan {
 		})
 	}
 	p.rounds[1+r.IntN(faultsPerRun-1)].backup = p.has(backup)
+	lost := daemons.DiskMissing
+	if p.losesDisk() {
+		lost = daemons.DiskReplaced
+	}
+	p.rounds = append(p.rounds, round{fault: lost, node: 1 + r.IntN(daemons.Nodes), moves: r.IntN(2) == 0})
 	return p
 }
+
+// losesDisk tells whether a disk is lost for good. No file may then have only one copy.
+func (p plan) losesDisk() bool { return p.seed%2 == 0 }
 
 func (p plan) has(f feature) bool { return slices.Contains(p.features, f) }
 
@@ -102,6 +110,7 @@ func TestTheSeedsOfCICoverEverything(t *testing.T) {
 
 func uncovered(seeds []uint64) []string {
 	wanted := []string{"all features", "real timeouts", "short timeouts", "moves", "overlapping faults"}
+	wanted = append(wanted, daemons.DiskMissing.Name, daemons.DiskReplaced.Name)
 	for _, fault := range allFaults {
 		wanted = append(wanted, fault.Name)
 	}

@@ -83,6 +83,13 @@ func (t tree) copyOf(top string) tree {
 	return part
 }
 
+// linksOutOf tells whether a live file has names both below top and elsewhere.
+func (t tree) linksOutOf(top string) bool {
+	rest := maps.Clone(t)
+	inside := slices.Collect(maps.Values(rest.cut(top)))
+	return slices.ContainsFunc(slices.Collect(maps.Values(rest)), func(i *inode) bool { return slices.Contains(inside, i) })
+}
+
 // usage is what a directory's .dc/stat counts.
 type usage struct{ Files, Bytes int }
 
@@ -169,6 +176,24 @@ func (l listing) differences(want, partly listing) (all []string) {
 		}
 	}
 	return all
+}
+
+// mixes tells whether a rollback is under way: each file is as before or after it, and none that is in both is absent.
+// The attributes of directories, and the names that the rollback makes for itself, are left out.
+func (l listing) mixes(before, after listing) bool {
+	all := maps.Clone(l)
+	maps.Copy(all, before)
+	for path := range all {
+		got, was, will := l[path], before[path], after[path]
+		switch {
+		case got == was, got == will, strings.Contains(path, "rollback-"):
+		case got.mode.IsDir() && will.mode.IsDir():
+		case got == (inode{}) && was.mode.IsDir() != will.mode.IsDir():
+		default:
+			return false
+		}
+	}
+	return true
 }
 
 // between tells whether an inode has the first bytes of the write that leads from before to after.

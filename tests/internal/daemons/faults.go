@@ -3,6 +3,7 @@ package daemons
 import (
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"syscall"
 	"time"
 
@@ -35,6 +36,21 @@ var (
 			defer c.fill(node, 100<<20)()
 		}
 		c.Last(r, 4, 8)
+	}}
+	// The next two need [Cluster.AddStores].
+	DiskMissing = Fault{"without one of its disks for a while", func(c *Cluster, node int, r *rand.Rand) {
+		c.unplugStore(node)
+		c.Last(r, 2, 6)
+		c.plugStore(node)
+		c.awaitStore(node, "ok")
+	}}
+	DiskReplaced = Fault{"given an empty disk for one that is lost", func(c *Cluster, node int, r *rand.Rand) {
+		c.unplugStore(node)
+		c.Last(r, 2, 6)
+		c.changeStore(node, "rm")
+		c.must(os.RemoveAll(c.path(node, "device", "blocks")))
+		c.plugStore(node)
+		c.changeStore(node, "add")
 	}}
 	AllKilled = Fault{"killed, and so are the others", func(c *Cluster, _ int, _ *rand.Rand) {
 		for node := 1; node <= Nodes; node++ {
