@@ -1,5 +1,5 @@
-// Package metricsfs is the tree /dc/metrics: current values, PromQL queries and alerts. It keeps nothing, and no file
-// of it needs a quorum. docs/man/dc-metrics.md describes the files.
+// Package metricsfs is the tree /dc/metrics: current values, PromQL queries, alerts and their rules. It keeps nothing,
+// and no read needs a quorum. docs/man/dc-metrics.md describes the files.
 package metricsfs
 
 import (
@@ -30,14 +30,19 @@ type Metrics interface {
 
 // New makes the directory.
 func New(m Metrics) synth.Dir {
-	return synth.Static("metrics",
-		synth.Named{Name: "alerts", Node: alertsFile("metrics/alerts", m, alertsText)},
-		synth.Named{Name: "alerts.json", Node: alertsFile("metrics/alerts.json", m, alertsJSON)},
-		synth.Named{Name: "cluster", Node: values("metrics/cluster", m.Cluster)},
-		synth.Named{Name: "jobs", Node: dir{synth.Static("metrics/jobs"), m.JobNames, m.FindJob, m.Job}},
-		synth.Named{Name: "nodes", Node: dir{synth.Static("metrics/nodes"), m.NodeNames, m.FindNode, m.Node}},
-		synth.Named{Name: "query", Node: queryFile("metrics/query", m)},
-	)
+	children := []synth.Named{
+		{Name: "alerts", Node: alertsFile("metrics/alerts", m, alertsText)},
+		{Name: "alerts.json", Node: alertsFile("metrics/alerts.json", m, alertsJSON)},
+		{Name: "cluster", Node: values("metrics/cluster", m.Cluster)},
+		{Name: "jobs", Node: dir{synth.Static("metrics/jobs"), m.JobNames, m.FindJob, m.Job}},
+		{Name: "nodes", Node: dir{synth.Static("metrics/nodes"), m.NodeNames, m.FindNode, m.Node}},
+		{Name: "query", Node: queryFile("metrics/query", m)},
+	}
+	if a, ok := m.(Alerting); ok {
+		children = append(children,
+			synth.Named{Name: "notify", Node: newNotifyFile(a)}, synth.Named{Name: "rules", Node: rulesDir{a}})
+	}
+	return synth.Static("metrics", children...)
 }
 
 // values is a file of current values. Like those of /proc it has the size 0, so that stat(2) asks no node.
@@ -83,7 +88,7 @@ func alertsFile(key string, m Metrics, format func([]metrics.Alert, []string) []
 func alertsText(alerts []metrics.Alert, missing []string) (text []byte) {
 	for _, a := range alerts {
 		text = fmt.Appendf(text, "%s %s %s: %s -- %s\n", a.Severity, a.Name, a.Subject, a.Problem, a.Action)
-		if a.Name == metrics.AlertNodeDown { // that names the node already
+		if a.Name == metrics.AlertNodeDown && a.Rule == nil { // that names the node already
 			missing = slices.DeleteFunc(missing, func(name string) bool { return name == a.Subject })
 		}
 	}
@@ -107,6 +112,6 @@ type notes struct {
 }
 
 func appendJSON[T metrics.Alert | notes | sample](text []byte, line T) []byte {
-	encoded, _ := json.Marshal(line) // they have only strings
+	encoded, _ := json.Marshal(line) // they have only strings and times
 	return append(append(text, encoded...), '\n')
 }

@@ -441,6 +441,7 @@ func (x *MetricsSeries) GetChunks() [][]byte {
 type MetricsAlertsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	BuiltInOnly   bool                   `protobuf:"varint,2,opt,name=built_in_only,json=builtInOnly,proto3" json:"built_in_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -482,9 +483,17 @@ func (x *MetricsAlertsRequest) GetHeader() *Header {
 	return nil
 }
 
+func (x *MetricsAlertsRequest) GetBuiltInOnly() bool {
+	if x != nil {
+		return x.BuiltInOnly
+	}
+	return false
+}
+
 type MetricsAlertsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Alerts        []*MetricsAlert        `protobuf:"bytes,1,rep,name=alerts,proto3" json:"alerts,omitempty"`
+	Rules         *AlertingState         `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"` // the alerts of rules that fire, as far as this node knows
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -522,6 +531,13 @@ func (*MetricsAlertsReply) Descriptor() ([]byte, []int) {
 func (x *MetricsAlertsReply) GetAlerts() []*MetricsAlert {
 	if x != nil {
 		return x.Alerts
+	}
+	return nil
+}
+
+func (x *MetricsAlertsReply) GetRules() *AlertingState {
+	if x != nil {
+		return x.Rules
 	}
 	return nil
 }
@@ -614,7 +630,7 @@ var File_metrics_service_proto protoreflect.FileDescriptor
 
 const file_metrics_service_proto_rawDesc = "" +
 	"\n" +
-	"\x15metrics_service.proto\x12\x05dc.v1\x1a\fheader.proto\"\xcc\x01\n" +
+	"\x15metrics_service.proto\x12\x05dc.v1\x1a\x16alerting_service.proto\x1a\fheader.proto\"\xcc\x01\n" +
 	"\x15MetricsCurrentRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\x04part\x18\x02 \x01(\x0e2!.dc.v1.MetricsCurrentRequest.PartR\x04part\x12\x10\n" +
@@ -648,11 +664,13 @@ const file_metrics_service_proto_rawDesc = "" +
 	"\x06chunks\x18\x02 \x03(\fR\x06chunks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"=\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"a\n" +
 	"\x14MetricsAlertsRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"A\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\"\n" +
+	"\rbuilt_in_only\x18\x02 \x01(\bR\vbuiltInOnly\"m\n" +
 	"\x12MetricsAlertsReply\x12+\n" +
-	"\x06alerts\x18\x01 \x03(\v2\x13.dc.v1.MetricsAlertR\x06alerts\"\xaf\x01\n" +
+	"\x06alerts\x18\x01 \x03(\v2\x13.dc.v1.MetricsAlertR\x06alerts\x12*\n" +
+	"\x05rules\x18\x02 \x01(\v2\x14.dc.v1.AlertingStateR\x05rules\"\xaf\x01\n" +
 	"\fMetricsAlert\x12\x1a\n" +
 	"\bseverity\x18\x01 \x01(\tR\bseverity\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -692,6 +710,7 @@ var file_metrics_service_proto_goTypes = []any{
 	(*MetricsAlert)(nil),            // 9: dc.v1.MetricsAlert
 	nil,                             // 10: dc.v1.MetricsSeries.LabelsEntry
 	(*Header)(nil),                  // 11: dc.v1.Header
+	(*AlertingState)(nil),           // 12: dc.v1.AlertingState
 }
 var file_metrics_service_proto_depIdxs = []int32{
 	11, // 0: dc.v1.MetricsCurrentRequest.header:type_name -> dc.v1.Header
@@ -702,17 +721,18 @@ var file_metrics_service_proto_depIdxs = []int32{
 	10, // 5: dc.v1.MetricsSeries.labels:type_name -> dc.v1.MetricsSeries.LabelsEntry
 	11, // 6: dc.v1.MetricsAlertsRequest.header:type_name -> dc.v1.Header
 	9,  // 7: dc.v1.MetricsAlertsReply.alerts:type_name -> dc.v1.MetricsAlert
-	1,  // 8: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
-	3,  // 9: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
-	7,  // 10: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
-	2,  // 11: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
-	5,  // 12: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
-	8,  // 13: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	12, // 8: dc.v1.MetricsAlertsReply.rules:type_name -> dc.v1.AlertingState
+	1,  // 9: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
+	3,  // 10: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
+	7,  // 11: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
+	2,  // 12: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
+	5,  // 13: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
+	8,  // 14: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
+	12, // [12:15] is the sub-list for method output_type
+	9,  // [9:12] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_metrics_service_proto_init() }
@@ -720,6 +740,7 @@ func file_metrics_service_proto_init() {
 	if File_metrics_service_proto != nil {
 		return
 	}
+	file_alerting_service_proto_init()
 	file_header_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

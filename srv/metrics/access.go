@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"slices"
 
@@ -22,11 +23,15 @@ var alertsFiles = []string{"metrics/alerts", "metrics/alerts.json"}
 
 // Guard returns the rows of the service. Its handlers judge their callers themselves.
 func (s *Service) Guard() guard.Table {
-	return guard.Table{
+	table := guard.Table{
 		dcpb.Metrics_Current_FullMethodName: {Class: guard.User},
 		dcpb.Metrics_Select_FullMethodName:  {Class: guard.User},
 		dcpb.Metrics_Alerts_FullMethodName:  {Class: guard.User},
 	}
+	if s.alerting != nil {
+		maps.Copy(table, s.alerting.Guard())
+	}
+	return table
 }
 
 // fileOf returns the file that has a part of the current values. name is that of its node or job.

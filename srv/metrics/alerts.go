@@ -32,9 +32,25 @@ func (s *Service) Alerts(ctx context.Context) (alerts []Alert, missing []string,
 		answers, missing := tree.Gather[dcpb.MetricsAlertsReply](asking, s.env.Fanout, tree.Call{
 			Method: dcpb.Metrics_Alerts_FullMethodName, Request: &dcpb.MetricsAlertsRequest{},
 		})
-		return clusterAlerts{mergeAlerts(s.env.Name, answers, missing, s.env.KnownStatus().Groups), tree.Names(missing)}
+		alerts := mergeAlerts(s.env.Name, answers, missing, s.env.KnownStatus().Groups)
+		alerts = append(alerts, ruleAlerts(answers)...)
+		slices.SortStableFunc(alerts, compareAlerts)
+		return clusterAlerts{alerts, tree.Names(missing)}
 	})
 	return slices.Clone(all.alerts), slices.Clone(all.missing), err
+}
+
+// compareAlerts puts the most severe first, and the built-in ones before those of rules.
+func compareAlerts(a, b Alert) int {
+	rank := func(a Alert) int {
+		return slices.Index([]bool{
+			a.Severity == Critical && a.Rule == nil, a.Severity == Critical, a.Rule == nil, a.Severity == Warning, true,
+		}, true)
+	}
+	if a.Rule == nil || rank(a) != rank(b) {
+		return rank(a) - rank(b)
+	}
+	return cmp.Or(cmp.Compare(a.Severity, b.Severity), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Subject, b.Subject))
 }
 
 // isSilent is false for a node that has answered that its version has no metrics.
@@ -93,9 +109,9 @@ func sortAlerts(found []*dcpb.MetricsAlert) (alerts []Alert) {
 	for _, a := range found {
 		switch ofKind[a.Name]++; {
 		case ofKind[a.Name] <= MaxAlertsOfAKind:
-			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, a.Subject, a.Problem, a.Action})
+			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, a.Subject, a.Problem, a.Action, nil})
 		case ofKind[a.Name] == MaxAlertsOfAKind+1:
-			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, "others", "", "see `dcctl status`"})
+			alerts = append(alerts, Alert{Severity(a.Severity), a.Name, otherSubjects, "", "see `dcctl status`", nil})
 			fallthrough
 		default:
 			alerts[len(alerts)-1].Problem = fmt.Sprintf("%d more are not listed", ofKind[a.Name]-MaxAlertsOfAKind)

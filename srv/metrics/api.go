@@ -73,4 +73,14 @@ type Alert struct {
 	Subject  string   `json:"subject"` // the node, group or job that it is about
 	Problem  string   `json:"problem"` // what is wrong
 	Action   string   `json:"action"`  // what to do
+	// Rule is set if the alert is not built in. Its severity can then be any word.
+	Rule *RuleAlert `json:"rule,omitempty"`
+}
+
+// A RuleAlert is what a rule says about its alert.
+type RuleAlert struct {
+	File        string            `json:"file"` // in /dc/metrics/rules
+	Labels      map[string]string `json:"labels"`
+	Annotations map[string]string `json:"annotations,omitempty"`
+	Since       time.Time         `json:"since"` // it has been firing
 }

@@ -23,6 +23,11 @@ const (
 // AlertNodeDown is the name of the alert about a node that does not answer.
 const AlertNodeDown = "node-down"
 
+const (
+	alertNoQuorum = "no-quorum"
+	otherSubjects = "others" // of the alert that counts those beyond the limit
+)
+
 type alertKey struct{ name, subject string }
 
 func alert(severity Severity, name, subject, problem, action string) *dcpb.MetricsAlert {
@@ -37,7 +42,7 @@ func nodeDown(name, problem string) *dcpb.MetricsAlert {
 }
 
 func noQuorum(group, problem string) *dcpb.MetricsAlert {
-	return alert(Critical, "no-quorum", group, problem+", so its reads and writes fail",
+	return alert(Critical, alertNoQuorum, group, problem+", so its reads and writes fail",
 		"bring back a majority of the nodes that hold it; `dcctl status` lists them")
 }
 

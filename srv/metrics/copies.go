@@ -28,6 +28,12 @@ type blockCopy struct {
 	file segment.File
 }
 
+// A copiesKey names the copies of one store of a node.
+type copiesKey struct {
+	archive *segment.Archive
+	node    string
+}
+
 // readCopies adds the samples of nodes that are gone to a set, as far as /dc/data has them. Only a full set and the end
 // of ctx are errors. Anything else is a warning.
 func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.Selection, into *history.Set) error {
@@ -57,11 +63,38 @@ func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.S
 }
 
 func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Selection, into *history.Set) error {
-	copies, err := q.listCopies(ctx, node)
+	set, err := q.readArchive(ctx, copiesKey{q.s.archive, node}, sel, q.bytesLeft-into.Bytes())
 	if err != nil {
 		return err
 	}
-	set, end := history.NewSet(q.bytesLeft-into.Bytes()), int64(0)
+	from := q.s.formerMember(node)
+	selected := slices.DeleteFunc(set.Series(), func(series *history.Series) bool {
+		l := series.Labels
+		return !shows(q.viewer, node, l.Get(jobLabel)) || !believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
+	})
+	if q.s.recorded != nil && !from.Worker && mayBeRecorded(sel) {
+		key := copiesKey{q.s.recorded.archive, node}
+		if set, err = q.readArchive(ctx, key, storedSelection(sel), q.bytesLeft-into.Bytes()-set.Bytes()); err != nil {
+			return err
+		}
+		selected = append(selected, visibleRecorded(q.viewer, set)...)
+	}
+	for _, series := range selected {
+		if err := into.Add(series.Labels, series.Chunks...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (q *selector) readArchive(
+	ctx context.Context, of copiesKey, sel history.Selection, maxBytes int,
+) (*history.Set, error) {
+	copies, err := q.listCopies(ctx, of)
+	if err != nil {
+		return nil, err
+	}
+	set, end := history.NewSet(maxBytes), int64(0)
 	now := q.s.env.Now().Add(clockTolerance).UnixMilli()
 	for _, c := range copies {
 		if c.Last <= now { // a later one was written under a wrong clock
@@ -73,32 +106,22 @@ func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Se
 		reader := &readAhead{size: c.file.Size, read: func(p []byte, off int64) (int, error) {
 			ctx, cancel := context.WithTimeout(ctx, copiesTimeout)
 			defer cancel()
-			return q.s.archive.Open(ctx, node, c.file).ReadAt(p, off)
+			return of.archive.Open(ctx, of.node, c.file).ReadAt(p, off)
 		}}
 		switch err := history.ReadBlock(ctx, reader, sel, set); {
 		case errors.Is(err, dc.Corrupt):
-			q.warn(fmt.Sprintf("the copy of block %s of %s is damaged", c.Name(), node))
+			q.warn(fmt.Sprintf("the copy of block %s of %s is damaged", c.Name(), of.node))
 		case err != nil && !errors.Is(err, dc.NotFound): // it may have expired meanwhile
-			return err
+			return nil, err
 		}
 	}
 	// Otherwise the node's last values would count for five more minutes, beside those of tasks that have moved.
 	set.End(end + q.s.cfg.Interval.Milliseconds())
-	from := q.s.formerMember(node)
-	for _, series := range set.Series() {
-		l := series.Labels
-		if !shows(q.viewer, node, l.Get(jobLabel)) || !believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel)) {
-			continue
-		}
-		if err := into.Add(series.Labels, series.Chunks...); err != nil {
-			return err
-		}
-	}
-	return nil
+	return set, nil
 }
 
-func (q *selector) listCopies(ctx context.Context, node string) ([]blockCopy, error) {
-	copies, listed := q.copies[node]
+func (q *selector) listCopies(ctx context.Context, of copiesKey) ([]blockCopy, error) {
+	copies, listed := q.copies[of]
 	if listed {
 		return copies, nil
 	}
@@ -107,13 +130,13 @@ func (q *selector) listCopies(ctx context.Context, node string) ([]blockCopy, er
 	}
 	ctx, cancel := context.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
-	files, err := q.s.archive.List(ctx, node)
+	files, err := of.archive.List(ctx, of.node)
 	for _, f := range files {
 		if b, ok := history.ParseBlockName(f.Name); ok {
 			copies = append(copies, blockCopy{b, f})
 		}
 	}
-	q.copies[node] = copies
+	q.copies[of] = copies
 	return copies, err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/metrics/internal/alerting"
 	"missingos/srv/tree"
 )
 
@@ -75,6 +76,7 @@ type observer struct {
 	cfg      Config
 	env      *tree.Env
 	sampling func() *sampling
+	failures func() []alerting.Failure // nil without alerting
 
 	network networkTotals
 	tasks   *taskMeter
@@ -103,6 +105,7 @@ func (ob *observer) observe(ctx context.Context) *observation {
 	ob.replicas(ctx, o)
 	ob.checkNode(o)
 	ob.checkLimits(o, last)
+	ob.checkReceivers(o)
 
 	counts := map[string]int{}
 	for _, a := range o.alerts {

@@ -125,6 +125,11 @@ func (a *admission) fail(err error) {
 
 // Query implements [Reader].
 func (s *Service) Query(ctx context.Context, q Query) (Result, error) {
+	return s.query(ctx, q, func(*selector) {})
+}
+
+// query lets configure change the selector before it is used.
+func (s *Service) query(ctx context.Context, q Query, configure func(*selector)) (Result, error) {
 	p, err := prepare(q, s.env.Now(), s.cfg.Interval)
 	if err != nil {
 		return Result{}, err
@@ -136,6 +141,7 @@ func (s *Service) Query(ctx context.Context, q Query) (Result, error) {
 		defer stop()
 		admitted := &admission{plan: p, memory: s.memory, stop: stop}
 		defer func() { s.memory.Release(admitted.held) }()
+		configure(samples)
 		samples.admission = admitted
 		admitted.advance(ctx)
 		var query promql.Query

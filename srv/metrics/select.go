@@ -26,16 +26,22 @@ type selector struct {
 	viewer    tree.Viewer
 	bytesLeft int
 	missing   map[string]bool
+	partial   bool // a node that may have selected samples is missing
 	warnings  []string
 	admission *admission // of the engine's query, if there is one
 
-	copies       map[string][]blockCopy // by node
+	// fresh are results of rules at the time freshMs, which are not stored yet.
+	fresh   []history.Sample
+	freshMs int64
+
+	copies       map[copiesKey][]blockCopy
 	copiesFailed bool
 }
 
 func (s *Service) newSelector(viewer tree.Viewer) *selector {
 	return &selector{
-		s: s, viewer: viewer, bytesLeft: MaxSelectBytes, missing: map[string]bool{}, copies: map[string][]blockCopy{},
+		s: s, viewer: viewer, bytesLeft: MaxSelectBytes, missing: map[string]bool{},
+		copies: map[copiesKey][]blockCopy{},
 	}
 }
 
@@ -57,7 +63,7 @@ func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history
 	var gone []string
 	for _, m := range q.s.env.Directory.Members() {
 		switch {
-		case !mayHave(m.Name, sel):
+		case !mayHave(m.Name, m.Worker, sel):
 		case q.missing[m.Name]:
 			gone = append(gone, m.Name)
 		default:
@@ -71,20 +77,27 @@ func (q *selector) fetch(ctx context.Context, sel history.Selection) ([]*history
 		}
 		gone = append(gone, silent...)
 	}
+	q.partial = q.partial || len(gone) > 0
 	for _, n := range q.s.env.KnownStatus().Nodes {
-		if n.State == "removed" && mayHave(n.Name, sel) {
+		if n.State == "removed" && mayHave(n.Name, n.Worker, sel) {
 			gone = append(gone, n.Name)
 		}
 	}
 	if err := q.readCopies(ctx, gone, sel, set); err != nil {
 		return nil, err
 	}
+	if err := set.AddSamples(sel, q.freshMs, q.fresh); err != nil {
+		return nil, err
+	}
 	q.bytesLeft -= set.Bytes()
 	return respellBounds(set.Series()), nil
 }
 
-// mayHave tells whether a node can have samples of a selection.
-func mayHave(node string, sel history.Selection) bool {
+// mayHave tells whether a node can have samples of a selection. A full member may have recorded some about any node.
+func mayHave(node string, worker bool, sel history.Selection) bool {
+	if !worker && mayBeRecorded(sel) {
+		return true
+	}
 	excluded, ownSeries := false, false
 	for _, m := range sel.Matchers {
 		excluded = excluded || m.Name == nodeLabel && !m.Matches(node)

@@ -3,6 +3,7 @@ package metrics
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -45,13 +46,18 @@ func (v *server) Current(ctx context.Context, req *dcpb.MetricsCurrentRequest) (
 }
 
 func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*dcpb.MetricsAlertsReply, error) {
-	if _, err := v.admit(req.Header, alertsFiles...); err != nil {
+	viewer, err := v.admit(req.Header, alertsFiles...)
+	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, alertsTimeout)
 	defer cancel()
 	_, _ = v.s.observe(ctx)
-	return &dcpb.MetricsAlertsReply{Alerts: v.s.observed.Load().alerts}, nil
+	reply := &dcpb.MetricsAlertsReply{Alerts: v.s.observed.Load().alerts}
+	if v.s.evaluates() && !req.BuiltInOnly {
+		reply.Rules = v.s.alerting.Firing(func(owner uint32) bool { return seesResults(viewer, owner) })
+	}
+	return reply, nil
 }
 
 func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreamingServer[dcpb.MetricsSelectReply]) error {
@@ -78,8 +84,7 @@ func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreaming
 		return err
 	}
 	defer release()
-	set := history.NewSet(MaxSelectBytes)
-	damaged, err := v.s.store.Select(ctx, sel, set)
+	selected, damaged, err := v.s.selectOwn(ctx, sel, viewer)
 	if err != nil {
 		return err
 	}
@@ -87,11 +92,7 @@ func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreaming
 	for _, b := range damaged {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("%s has lost the damaged block %s", v.s.env.Name, b.Name()))
 	}
-	free := viewer.Free()
-	for _, series := range set.Series() {
-		if !free && !shows(viewer, v.s.env.Name, series.Labels.Get(jobLabel)) {
-			continue
-		}
+	for _, series := range selected {
 		reply.Series = append(reply.Series, &dcpb.MetricsSeries{Labels: series.Labels.Map(), Chunks: series.Chunks})
 		size += int(series.Labels.ByteSize())
 		for _, c := range series.Chunks {
@@ -105,6 +106,27 @@ func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreaming
 		}
 	}
 	return out.Send(reply)
+}
+
+// selectOwn returns the series of this node's stores that a reader may see, and the blocks that were found damaged.
+func (s *Service) selectOwn(
+	ctx context.Context, sel history.Selection, viewer tree.Viewer,
+) (selected []*history.Series, damaged []history.Block, err error) {
+	set := history.NewSet(MaxSelectBytes)
+	if damaged, err = s.store.Select(ctx, sel, set); err != nil {
+		return nil, nil, err
+	}
+	if selected = set.Series(); !viewer.Free() {
+		selected = slices.DeleteFunc(selected, func(series *history.Series) bool {
+			return !shows(viewer, s.env.Name, series.Labels.Get(jobLabel))
+		})
+	}
+	if !s.evaluates() || !mayBeRecorded(sel) {
+		return selected, damaged, nil
+	}
+	set = history.NewSet(MaxSelectBytes - set.Bytes())
+	more, err := s.recorded.store.Select(ctx, storedSelection(sel), set)
+	return append(selected, visibleRecorded(viewer, set)...), append(damaged, more...), err
 }
 
 func selectRequest(sel history.Selection) *dcpb.MetricsSelectRequest {

@@ -18,6 +18,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/metrics/history"
+	"missingos/srv/metrics/internal/alerting"
 	"missingos/srv/segment"
 	"missingos/srv/tree"
 	"missingos/storage/block"
@@ -33,6 +34,8 @@ type Config struct {
 	Disks func() []block.DiskStatus
 	// Files is /dc/data, where sealed blocks are copied to.
 	Files segment.Files
+	// RuleStore is /dc/data on a full member, for rule files and receivers. Without it there are none.
+	RuleStore alerting.Files
 }
 
 // A Service is the metrics of one node, and its view of the cluster's.
@@ -43,6 +46,10 @@ type Service struct {
 	copier  *segment.Copier
 	engine  *promql.Engine
 	scraper *scraper
+
+	// Both are nil without Config.RuleStore.
+	alerting *alerting.Service
+	recorded *recorded
 
 	// life bounds work that is shared among callers. It has the daemon's principal, and ends with Close.
 	life context.Context
@@ -79,7 +86,7 @@ type sampling struct {
 
 var _ Reader = (*Service)(nil)
 
-// New makes the service and adds its collector to the node's registry. It touches no file.
+// New makes the service and adds its collector to the node's registry. It writes no file.
 func New(cfg Config) (*Service, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -96,14 +103,31 @@ func New(cfg Config) (*Service, error) {
 	}
 	s.life, s.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(env.Node)))
 	s.observer = newObserver(cfg, s.lastSampling)
-	s.copier = segment.NewCopier(segment.Config{
-		Archive: s.archive, Node: env.Name, Dir: s.dir(), Sealed: s.sealed, Now: env.Now,
-		Retention: func() segment.Retention { return segment.Retention{Age: cfg.Retention, Bytes: cfg.RetentionBytes} },
-		Sweeps:    func() bool { _, err := env.Replicas.Leading(dc.MetaGroup); return err == nil },
-	})
+	s.copier = newCopier(env, s.archive, historyConfig(cfg, s.dir()), func() *history.Store { return s.store })
+	if cfg.RuleStore != nil {
+		s.startAlerting()
+	}
 	s.sampled.Store(&sampling{})
 	s.observed.Store(&observation{})
 	return s, env.Registry.Register(collector{s})
+}
+
+func historyConfig(cfg Config, dir string) history.Config {
+	return history.Config{
+		Dir: dir, Interval: cfg.Interval, BlockSpan: cfg.BlockSpan, Retention: cfg.Retention,
+		MaxBytes: cfg.RetentionBytes, MaxSeries: cfg.MaxSeries, MaxJobSeries: cfg.MaxJobSeries,
+		DiskFull: func() bool { return cfg.Env.Disk().Check(0) != nil }, Log: cfg.Env.Log,
+	}
+}
+
+// newCopier copies the blocks of a store, which must be open before the copier runs.
+func newCopier(env *tree.Env, to *segment.Archive, of history.Config, store func() *history.Store) *segment.Copier {
+	return segment.NewCopier(segment.Config{
+		Archive: to, Node: env.Name, Dir: of.Dir, Now: env.Now,
+		Sealed:    func() []segment.File { return sealed(store()) },
+		Retention: func() segment.Retention { return segment.Retention{Age: of.Retention, Bytes: of.MaxBytes} },
+		Sweeps:    func() bool { _, err := env.Replicas.Leading(dc.MetaGroup); return err == nil },
+	})
 }
 
 func (s *Service) dir() string { return filepath.Join(s.env.Dir, "metrics") }
@@ -111,20 +135,32 @@ func (s *Service) dir() string { return filepath.Join(s.env.Dir, "metrics") }
 func (s *Service) lastSampling() *sampling { return s.sampled.Load() }
 
 // Register adds the RPCs.
-func (s *Service) Register(r grpc.ServiceRegistrar) { dcpb.RegisterMetricsServer(r, &server{s: s}) }
+func (s *Service) Register(r grpc.ServiceRegistrar) {
+	dcpb.RegisterMetricsServer(r, &server{s: s})
+	if s.evaluates() {
+		s.alerting.Register(r)
+	}
+}
 
-// Run samples, and copies sealed blocks to /dc/data, until ctx ends.
+// evaluates tells whether this node can become the one that evaluates rules.
+func (s *Service) evaluates() bool { return s.alerting != nil && !s.env.Worker }
+
+// Run samples, copies sealed blocks to /dc/data, and takes part in alerting, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
-	s.store = history.Open(history.Config{
-		Dir: s.dir(), Interval: s.cfg.Interval, BlockSpan: s.cfg.BlockSpan, Retention: s.cfg.Retention,
-		MaxBytes: s.cfg.RetentionBytes, MaxSeries: s.cfg.MaxSeries, MaxJobSeries: s.cfg.MaxJobSeries,
-		DiskFull: func() bool { return s.env.Disk().Check(0) != nil }, Log: s.env.Log,
-	})
-	close(s.opened)
+	s.store = history.Open(historyConfig(s.cfg, s.dir()))
 	defer s.store.Close()
-	var copying sync.WaitGroup
-	defer copying.Wait()
-	copying.Go(func() { s.copier.Run(ctx) })
+	if s.evaluates() {
+		s.recorded.store = history.Open(s.recorded.cfg)
+		defer s.recorded.store.Close()
+	}
+	close(s.opened)
+	var loops sync.WaitGroup
+	defer loops.Wait()
+	loops.Go(func() { s.copier.Run(ctx) })
+	if s.evaluates() {
+		loops.Go(func() { s.recorded.copier.Run(ctx) })
+		loops.Go(func() { s.alerting.Run(ctx) })
+	}
 
 	// Samples are at multiples of the interval, so their times compress well and are equal on all nodes.
 	interval := s.cfg.Interval
@@ -184,9 +220,9 @@ func (s *Service) gather(ctx context.Context) ([]*dto.MetricFamily, error) {
 	})
 }
 
-func (s *Service) sealed() []segment.File {
+func sealed(store *history.Store) []segment.File {
 	var files []segment.File
-	for _, b := range s.store.Blocks() {
+	for _, b := range store.Blocks() {
 		files = append(files, segment.File{Name: b.Name(), Size: b.Bytes, End: time.UnixMilli(b.Last)})
 	}
 	return files

@@ -62,7 +62,7 @@ func (n *fakeNode) running() []Task {
 
 var user = dc.WithPrincipal(context.Background(), dc.Principal{Node: 1, UID: 1000})
 
-func newService(t *testing.T, settings Settings) (*Service, *fakeNode) {
+func newService(t *testing.T, settings Settings, configure ...func(*Config)) (*Service, *fakeNode) {
 	n := &fakeNode{local: rpc.NewLocal(), disk: tree.Disk{Free: 100 << 30, Total: 200 << 30, Reserve: 10 << 30}}
 	c := client.New(client.Config{Node: 1, Nodes: n})
 	env := &tree.Env{
@@ -73,7 +73,11 @@ func newService(t *testing.T, settings Settings) (*Service, *fakeNode) {
 		Links:  func() []*dcpb.AdminLink { return n.links }, Notices: func() []string { return n.notices },
 		KnownStatus: func() *dcpb.AdminStatusReply { return &dcpb.AdminStatusReply{} },
 	}
-	s, err := New(Config{Settings: settings, Env: env, Tasks: n.running})
+	cfg := Config{Settings: settings, Env: env, Tasks: n.running}
+	for _, change := range configure {
+		change(&cfg)
+	}
+	s, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

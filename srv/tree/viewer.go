@@ -64,6 +64,14 @@ func (v Viewer) Reads(path string) bool {
 	return v.access.rules().Decide(v.who, dc.VerbRead, path, false).Allow
 }
 
+// ReadsAll tells whether the policy lets the reader see all that is below a path.
+func (v Viewer) ReadsAll(path string) bool {
+	return v.access.rules().Decide(v.who, dc.VerbRead, path, true).Allow
+}
+
+// Is tells whether the reader is that user, and not a task, which may have fewer rights.
+func (v Viewer) Is(uid uint32) bool { return v.who.Job == "" && policy.Subject(v.who) == uid }
+
 // SeesJob tells whether the policy lets the reader see the records of a job. It is true for "", which is no job.
 func (v Viewer) SeesJob(job string) bool { return job == "" || v.Reads("jobs/"+job) }
 

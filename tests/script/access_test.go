@@ -204,6 +204,7 @@ var controlFiles = []controlFile{
 	{"metrics/cluster", everybody, nobody, ""},
 	{"metrics/jobs/NAME", everybody, nobody, ""},
 	{"metrics/nodes/n1", everybody, nobody, ""},
+	{"metrics/notify", rootOnly, rootOnly, "# no receiver"},
 	{"metrics/query", everybody, everybody, "up"},
 
 	{"log/all", everybody, everybody, "a line"}, // each reads their own lines

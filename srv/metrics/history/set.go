@@ -18,6 +18,12 @@ import (
 // stale is the value that says that a series has ended.
 var stale = math.Float64frombits(value.StaleNaN)
 
+// noSampleBits is a NaN that no computation gives, and that is not the marker of staleness.
+const noSampleBits = value.StaleNaN + 2
+
+// NoSample is the value of a series that goes on in a round, but has no sample at that time.
+func NoSample() float64 { return math.Float64frombits(noSampleBits) }
+
 // seriesOverhead is about what a series takes in a [Set] besides its labels and chunks, in bytes.
 const seriesOverhead = 128
 
@@ -94,8 +100,9 @@ func decodeChunk(points []Point, data []byte) ([]Point, error) {
 	}
 	it := c.Iterator(nil)
 	for it.Next() != chunkenc.ValNone {
-		t, v := it.At()
-		points = append(points, Point{t, v})
+		if t, v := it.At(); math.Float64bits(v) != noSampleBits {
+			points = append(points, Point{t, v})
+		}
 	}
 	return points, it.Err()
 }
@@ -136,6 +143,18 @@ func (s *Set) Add(l labels.Labels, chunks ...[]byte) error {
 	if s.bytes > s.maxBytes {
 		return dc.Errorf(dc.TooLarge, "", "",
 			"the query selects more than %d MiB of samples: use a shorter time or more label matchers", s.maxBytes>>20)
+	}
+	return nil
+}
+
+// AddSamples adds those of the samples at a time that are selected.
+func (s *Set) AddSamples(sel Selection, t int64, samples []Sample) error {
+	for _, sample := range samples {
+		if sel.covers(t, t) && sel.matches(sample.Labels) {
+			if err := s.Add(sample.Labels, encodeChunk(Point{t, sample.Value})); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

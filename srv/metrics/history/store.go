@@ -54,6 +54,7 @@ type Store struct {
 	log *os.File // nil if the head is not being written to disk
 	// steady counts the rounds since the start or the last jump of the time.
 	steady int
+	last   int64 // the time of the last round, also if it had nothing to store
 
 	mu       sync.Mutex
 	head     *head
@@ -117,6 +118,14 @@ func (s *Store) openLog() error {
 // returns how many samples of each job were dropped because of the limits; the job "" is the node itself.
 func (s *Store) Append(t int64, samples []Sample) (dropped map[string]int) {
 	h, interval := s.head, s.cfg.Interval.Milliseconds()
+	previous := s.last
+	if s.last = t; len(samples) == 0 && len(h.series) == 0 { // nothing is written, and blocks still expire
+		if s.steady++; t > previous+3*interval {
+			s.steady = 0
+		}
+		s.expire(t)
+		return nil
+	}
 	if h.rounds > 0 && t > h.last+3*interval { // the daemon did not run
 		s.steady = 0
 		r, _ := h.plan(h.last+interval, nil, 0, 0)
