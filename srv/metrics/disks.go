@@ -1,6 +1,11 @@
 package metrics
 
-import "fmt"
+import (
+	"fmt"
+
+	"missingos/srv/dc"
+	"missingos/storage/block"
+)
 
 var (
 	storeSize   = ofNode("dc_store_size_bytes", "Size of the filesystem of a disk that holds blocks.", "dir")
@@ -14,7 +19,7 @@ func (ob *observer) disks(o *observation) {
 	if ob.cfg.Disks == nil || ob.env.Worker {
 		return
 	}
-	for _, d := range ob.cfg.Disks() {
+	for i, d := range ob.cfg.Disks() {
 		dir := labelValue(d.Dir)
 		subject := ob.env.Name + ":" + dir
 		if d.State.Working() {
@@ -25,6 +30,10 @@ func (ob *observer) disks(o *observation) {
 			if d.Problem != nil {
 				ob.raise(o, settleTime, alert(Warning, "drain-stalled", subject, labelValue(d.Problem.Error()),
 					"add a disk or free space there, or run `dcctl disk undrain`"))
+			}
+			if i > 0 && d.State == block.DiskOK && d.Free <= d.Total/20 {
+				ob.raise(o, 0, alert(Warning, "disk-filling", subject,
+					fmt.Sprintf("it has room for %d MiB of blocks", d.Free/dc.MiB), "delete files, or add a disk"))
 			}
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // moveBatch is how many blocks are copied before their new disks are synced.
@@ -49,10 +50,7 @@ func (s *Set) move(ctx context.Context) {
 			}
 		}
 		// A pass reads the whole index, and a disk that is full or slow can ask for one with every put.
-		select {
-		case <-ctx.Done():
-		case <-time.After(min(10*time.Since(began), probeTicks*s.cfg.Tick)):
-		}
+		retry.Sleep(ctx, min(10*time.Since(began), probeTicks*s.cfg.Tick))
 	}
 }
 
