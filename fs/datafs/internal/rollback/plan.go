@@ -116,7 +116,9 @@ func (p *Plan) compare(ctx context.Context, dir *change, name string, old, now f
 	err := p.compareEntries(ctx, c)
 	switch {
 	case refusal != nil && (dc.KindOf(err) == dc.NotOwner || dc.KindOf(err) == dc.NotEmpty):
-		return nil, refusal // the caller may have no right to learn the names below it
+		return nil, refusal
+	case refusal != nil && err != nil: // the caller may have no right to learn the names below it
+		return nil, dc.Errorf(dc.KindOf(err), "", c.path(), "it could not be compared with the snapshot")
 	case err != nil:
 		return nil, err
 	case stays && len(c.entries) == 0 && unchanged(old, now):
