@@ -24,7 +24,7 @@ const destinationHelp = "DEST is a directory or s3://BUCKET/PREFIX. For S3, set 
 
 func backupCommands() []*Command {
 	return []*Command{
-		backupCreateCommand(),
+		backupCreateCommand(), backupRestoreCommand(), restoreBlocksCommand(),
 		{
 			Noun: "backup", Verb: "ls", Args: "DEST", Short: "list the backups in a directory or bucket",
 			Long: "SIZE is the uncompressed size of a backup, STORED what it needs in DEST, most of which it " +

@@ -17,6 +17,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
+	"missingos/srv/doctor"
 )
 
 func clusterCommands() []*Command {
@@ -102,6 +103,9 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	writeGroups(w, st)
 	writeLinks(w, st)
 	writeNotices(w, st)
+	if f, unfinished := doctor.JudgeRestore(st); unfinished {
+		fmt.Fprintf(w, "\nWarning: %s. %s\n", f.Text, f.Advice)
+	}
 	if st.FormatVersion != "" && !st.Finalized {
 		fmt.Fprintf(w, "\nThe upgrade is not finalized. %s\n", upgradeNextStep(st))
 	}

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
+	"missingos/srv/doctor"
 )
 
 func dataCommands() []*Command {
@@ -34,6 +35,10 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 	}
 	var st *dcpb.DataCareReply
 	err := env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) (err error) {
+		cluster, _ := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}}) // the next call fails likewise
+		if f, unfinished := doctor.JudgeRestore(cluster); unfinished {
+			fmt.Fprintf(env.Stderr, "dcctl: warning: %s. %s\n", f.Text, f.Advice)
+		}
 		st, err = c.DataStatus(ctx, &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}})
 		return err
 	})

@@ -88,6 +88,9 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 			doctor.JudgeMachines(nodes), []doctor.Finding{doctor.JudgeVersions(st, upgradeNextStep(st))},
 			checkCertificates(ctx, env),
 		)
+		if f, unfinished := doctor.JudgeRestore(st); unfinished {
+			findings = append(findings, f)
+		}
 		isThisWorker := func(n *dcpb.AdminNode) bool { return n.Worker && n.Name == st.Node && n.State != "removed" }
 		if !slices.ContainsFunc(st.Nodes, isThisWorker) { // a worker may not ask about backups
 			findings = append(findings, checkBackup(ctx, cc))

@@ -39,6 +39,8 @@ flags:
   --mount PATH           where to mount the tree
   --reserve SIZE         disk space that the node will keep free, as for "dcd run" (default: 5% of the disk)
   --no-space-check       begin although the files would not fit uncompressed; it still stops at the reserve
+  --defer-blocks         restore all but the content of files, for a backup that is larger than this machine; then add
+                         nodes, and run "dcctl backup restore-blocks DEST"
 
 example:
   dcd restore --from /mnt/backups/dc --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
@@ -61,6 +63,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	identity := f.String("identity", os.Getenv("DC_BACKUP_IDENTITY"), "the age identity that decrypts the backup")
 	reserve := f.String("reserve", "", "bytes of the disk to leave free; default: 5% of it")
 	noSpaceCheck := f.Bool("no-space-check", false, "begin although the files would not fit uncompressed")
+	deferBlocks := f.Bool("defer-blocks", false, "leave the content of files for dcctl backup restore-blocks")
 	if err := f.parse(args); err != nil {
 		return err
 	}
@@ -88,16 +91,20 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	if err != nil {
 		return err
 	}
-	if reserveBytes, err = checkSpace(dir, b, reserveBytes, !*noSpaceCheck); err != nil {
+	if reserveBytes, err = checkSpace(dir, b, reserveBytes, !*noSpaceCheck && !*deferBlocks); err != nil {
 		return err
 	}
+	run, bytes := restore.Run, b.Bytes()
+	if *deferBlocks {
+		run, bytes = restore.RunRows, bytes-b.BlockBytes
+	}
 	fmt.Fprintf(stderr, "restoring backup %s of cluster %s, made at %s: %s\n",
-		b.ID, b.Cluster, b.Time.UTC().Format(time.RFC3339), sizeText(uint64(b.Bytes())))
+		b.ID, b.Cluster, b.Time.UTC().Format(time.RFC3339), sizeText(uint64(bytes)))
 	var done atomic.Int64
-	stop := showProgress(stderr, &done, int64(b.Bytes()))
-	result, err := restore.Run(ctx, b, dir, reserveBytes, &done)
+	stop := showProgress(stderr, &done, bytes)
+	result, err := run(ctx, b, dir, reserveBytes, &done)
 	if stop(); errors.Is(err, dc.NoSpace) {
-		return fmt.Errorf("%w; use a larger disk or a smaller --reserve", err)
+		return fmt.Errorf("%w; use a larger disk or a smaller --reserve, or --defer-blocks and more nodes", err)
 	} else if err != nil {
 		return err
 	}
@@ -117,6 +124,10 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	reportRestoredAuth(stderr, result)
 	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
 		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)
+	if *deferBlocks {
+		fmt.Fprintf(stderr, "%s of files are still in the backup; add nodes, and then run: "+
+			"dcctl backup restore-blocks %s\n", sizeText(uint64(b.BlockBytes)), *from)
+	}
 	fmt.Fprintln(stdout, id.Node)
 	return nil
 }
@@ -158,14 +169,14 @@ func checkSpace(dir *node.Restoring, b *backup.Backup, reserveBytes uint64, with
 	free, reserve, err := dir.Space(reserveBytes)
 	rows, blocks := restore.DiskBytes(b)
 	advice := "use a larger disk or a smaller --reserve"
+	if !withBlocks {
+		blocks = 0
+	}
 	switch {
 	case err != nil || rows+blocks+reserve <= free:
 		return reserve, err
-	case rows+reserve > free:
-	case withBlocks:
-		advice += ", or --no-space-check if the files compress well"
-	default:
-		return reserve, nil
+	case rows+reserve <= free:
+		advice += ", or --no-space-check if the files compress well, or --defer-blocks to spread them over more nodes"
 	}
 	return 0, dc.Errorf(dc.NoSpace, "restore backup "+b.ID, "",
 		"it needs up to %s and the node keeps %s free, but the disk has %s; %s",

@@ -288,7 +288,7 @@ func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
 		}
 		c, _ := f.fs.cfg.Service.Content(ctx, e.Attr.Ino, 0) // it is a hint
 		for _, extent := range c.Extents {
-			for _, n := range extent.Nodes {
+			for _, n := range file.WithoutBackup(extent.Nodes) {
 				held[n] += extent.Len
 			}
 		}

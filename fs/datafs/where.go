@@ -73,7 +73,11 @@ func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 func nodeList(nodes []dc.NodeID) string {
 	var names []string
 	for _, n := range slices.Sorted(slices.Values(nodes)) {
-		names = append(names, n.String())
+		if n == file.InBackup {
+			names = append(names, "backup")
+		} else {
+			names = append(names, n.String())
+		}
 	}
 	return strings.Join(names, ",")
 }

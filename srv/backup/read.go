@@ -109,13 +109,28 @@ type frameRead struct {
 	locations []location
 	buffers   *frameBuffers
 	data      [][]byte
+	damage    error
 }
 
 // Blocks calls fn with each block, in the order of their ids and from one goroutine. data is valid until fn returns.
 func (b *Backup) Blocks(ctx context.Context, fn func(id file.BlockID, data []byte) error) error {
+	all := func(file.BlockID, int) (bool, error) { return true, nil }
+	return b.SomeBlocks(ctx, all, fn, func(damage error) error { return damage })
+}
+
+// SomeBlocks is [Backup.Blocks] for those that want selects, and reads only their frames. want is asked in the order of
+// the ids, from another goroutine than fn. A damaged frame is passed to damaged, and skipped if that returns nil.
+func (b *Backup) SomeBlocks(
+	ctx context.Context, want func(id file.BlockID, size int) (bool, error),
+	fn func(id file.BlockID, data []byte) error, damaged func(error) error,
+) error {
 	produce := func(ctx context.Context, emit func(*frameRead) error) error {
 		var run []location
-		err := b.repo.scanIndex(ctx, b.BlockIndex, func(l location) (err error) {
+		err := b.repo.scanIndex(ctx, b.BlockIndex, func(l location) error {
+			wanted, err := want(l.id, l.size)
+			if err != nil || !wanted {
+				return err
+			}
 			if len(run) > 0 && run[0].frameLocation != l.frameLocation {
 				err, run = emit(&frameRead{locations: run}), nil
 			}
@@ -127,8 +142,18 @@ func (b *Backup) Blocks(ctx context.Context, fn func(id file.BlockID, data []byt
 		}
 		return emit(&frameRead{locations: run})
 	}
-	return inOrder(ctx, produce, b.repo.readBlocks, func(read *frameRead) error {
+	work := func(ctx context.Context, read *frameRead) error {
+		err := b.repo.readBlocks(ctx, read)
+		if isDamage(err) {
+			read.damage, err = err, nil
+		}
+		return err
+	}
+	return inOrder(ctx, produce, work, func(read *frameRead) error {
 		defer bufferPool.Put(read.buffers)
+		if read.damage != nil {
+			return damaged(read.damage)
+		}
 		for i, l := range read.locations {
 			if err := fn(l.id, read.data[i]); err != nil {
 				return err

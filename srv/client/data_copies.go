@@ -26,7 +26,7 @@ func (d *Data) SingleCopies(ctx context.Context, ino file.Ino, ids []file.BlockI
 		return nil, dc.Errorf(dc.Internal, "locate", "", "%d answers for %d blocks", len(out.Places), len(ids))
 	}
 	for i, p := range out.Places {
-		if len(p.Nodes) == 1 {
+		if len(p.Nodes) == 1 && p.Nodes[0] != uint64(file.InBackup) {
 			single = append(single, ids[i])
 		}
 	}

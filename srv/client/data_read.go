@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -69,11 +70,14 @@ func (h *hedges) afford() bool {
 // it is lost. Copies that are damaged or missing are reported; nodes that do not answer are tried until ctx ends.
 // On a worker ctx needs [file.WithOffset].
 func (d *Data) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
+	var absent error
 	err = persist(ctx, func(ctx context.Context) (err error) {
-		n, err = d.readWherever(ctx, ino, id, nodes, off, dst)
+		if n, err = d.readWherever(ctx, ino, id, nodes, off, dst); errors.Is(err, errInBackup) { // it may take hours
+			absent, err = err, nil
+		}
 		return err
 	})
-	return n, err
+	return n, cmp.Or(absent, err)
 }
 
 // ExpectRead says that n bytes of a block in this node's store will be read soon, from off on. It may wait for the disk.
@@ -116,7 +120,10 @@ type reading struct {
 func (d *Data) readOneOf(
 	ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte,
 ) (int, error) {
-	r := reading{d: d, ino: ino, id: id, nodes: slices.Clone(nodes), kind: dc.NotFound}
+	r := reading{d: d, ino: ino, id: id, nodes: file.WithoutBackup(nodes), kind: dc.NotFound}
+	if len(r.nodes) == 0 && len(nodes) > 0 {
+		return 0, dc.Errorf(dc.Unavailable, "block.read", id.String(), "%w", errInBackup)
+	}
 	defer func() { d.suspectCopies(r.bad) }()
 	if self := d.c.Node(); d.cfg.Store != nil && slices.Contains(nodes, self) { // not hedged: a read of the disk into dst cannot be given up
 		n, err := d.cfg.Store.Read(id, off, dst)

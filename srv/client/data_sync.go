@@ -94,6 +94,7 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 		missing map[file.BlockID]bool
 		err     error
 	}
+	extents = slices.DeleteFunc(slices.Clone(extents), func(e file.Extent) bool { return file.Restoring(e.Nodes) })
 	held := map[dc.NodeID]map[file.BlockID]bool{}
 	for _, e := range extents {
 		for _, n := range e.Nodes {

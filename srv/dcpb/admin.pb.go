@@ -79,6 +79,7 @@ type AdminStatusReply struct {
 	Links         []*AdminLink           `protobuf:"bytes,8,rep,name=links,proto3" json:"links,omitempty"`                                       // those that fail or are slow; if stale, only those of the answering node
 	FormatVersion string                 `protobuf:"bytes,30,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // the release whose formats the cluster writes
 	Finalized     bool                   `protobuf:"varint,31,opt,name=finalized,proto3" json:"finalized,omitempty"`                             // it is the release of the answering daemon
+	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                              // CLUSTER/ID of the backup whose blocks are not all back
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +182,13 @@ func (x *AdminStatusReply) GetFinalized() bool {
 		return x.Finalized
 	}
 	return false
+}
+
+func (x *AdminStatusReply) GetRestoring() string {
+	if x != nil {
+		return x.Restoring
+	}
+	return ""
 }
 
 // AdminLink is a direction between two nodes in which calls fail or are very slow.
@@ -1691,7 +1699,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xc6\x02\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xe4\x02\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x12\n" +
@@ -1702,7 +1710,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06groups\x18\a \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
 	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12%\n" +
 	"\x0eformat_version\x18\x1e \x01(\tR\rformatVersion\x12\x1c\n" +
-	"\tfinalized\x18\x1f \x01(\bR\tfinalized\"E\n" +
+	"\tfinalized\x18\x1f \x01(\bR\tfinalized\x12\x1c\n" +
+	"\trestoring\x18Z \x01(\tR\trestoring\"E\n" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +

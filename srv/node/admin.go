@@ -53,6 +53,7 @@ func (n *Node) newStatus() *dcpb.AdminStatusReply {
 	return &dcpb.AdminStatusReply{
 		Cluster: n.id.Cluster, Version: Version + " (" + Commit + ")", Node: n.id.Name, Mount: n.mountPath(),
 		FormatVersion: n.directory.formatVersion().String(), Finalized: n.allowsFormat013() == nil,
+		Restoring: n.directory.snapshot().UnfinishedRestore(),
 	}
 }
 

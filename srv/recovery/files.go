@@ -81,6 +81,7 @@ func (p *Plan) findBlocks(ctx context.Context, g *group) (
 			return lost, moved, nil
 		}
 		after = page[len(page)-1].Block
+		page = slices.DeleteFunc(page, func(h data.Holding) bool { return file.Restoring(h.Nodes) })
 		named, err := p.holders(ctx, page, func(h data.Holding, n dc.NodeID) bool {
 			return slices.Contains(h.Nodes, n)
 		})

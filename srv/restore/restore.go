@@ -104,15 +104,25 @@ type restorer struct {
 	result Result
 
 	missing map[file.BlockID]bool // while a slot moves, two groups have its blocks
+
+	deferBlocks bool
 }
 
 // Run writes the content of a backup that has passed [Check] into t. It adds the bytes of rows and blocks to done as
 // it reads them. It fails with dc.NoSpace if the blocks leave no room for the rows and reserveBytes. After an error, t
 // holds nothing of use.
-func Run(
-	ctx context.Context, b *backup.Backup, t Target, reserveBytes uint64, done *atomic.Int64,
-) (_ Result, err error) {
-	r := &restorer{backup: b, target: t, done: done, missing: map[file.BlockID]bool{}}
+func Run(ctx context.Context, b *backup.Backup, t Target, reserveBytes uint64, done *atomic.Int64) (Result, error) {
+	return (&restorer{backup: b, target: t, done: done}).run(ctx, reserveBytes)
+}
+
+// RunRows is [Run] without the blocks. Their rows name [file.InBackup], and the cluster records that it is unfinished.
+func RunRows(ctx context.Context, b *backup.Backup, t Target, reserveBytes uint64, done *atomic.Int64) (Result, error) {
+	return (&restorer{backup: b, target: t, done: done, deferBlocks: true}).run(ctx, reserveBytes)
+}
+
+func (r *restorer) run(ctx context.Context, reserveBytes uint64) (_ Result, err error) {
+	b, t := r.backup, r.target
+	r.missing = map[file.BlockID]bool{}
 	r.readClock()
 	if err := r.group(ctx, b.Groups[0]); err != nil {
 		return Result{}, err
@@ -151,6 +161,9 @@ func (r *restorer) readClock() {
 }
 
 func (r *restorer) storeBlocks(ctx context.Context) error {
+	if r.deferBlocks {
+		return nil
+	}
 	writers, ctx := errgroup.WithContext(ctx)
 	writers.SetLimit(min(runtime.GOMAXPROCS(0), maxWriters))
 	err := r.backup.Blocks(ctx, func(id file.BlockID, content []byte) error {
@@ -208,7 +221,11 @@ func (r *restorer) adapt(ctx context.Context, e *edit.Editor, kind string) {
 	case dc.KindTopic:
 		topic.Restore(e, floor)
 	case dc.KindData:
-		data.Restore(e, r.node, func(l file.Location) error { return cmp.Or(r.checkBlock(l), ctx.Err()) })
+		if r.deferBlocks {
+			r.leaveBlocks(ctx, e)
+		} else {
+			data.Restore(e, r.node, func(l file.Location) error { return cmp.Or(r.checkBlock(l), ctx.Err()) })
+		}
 	default:
 		e.Fail(dc.Errorf(dc.Unsupported, "", "", "this version of dcd cannot restore groups of kind %q", kind))
 	}
@@ -246,6 +263,9 @@ func (r *restorer) found(ctx context.Context, e *edit.Editor) {
 	init, err := r.target.Found(ctx, r.node)
 	e.Fail(err)
 	meta.Restore(e, init)
+	if r.deferBlocks {
+		e.Do(func(tx storage.Tx) { meta.SetRestoring(tx, r.backup.Cluster+"/"+r.backup.ID) })
+	}
 	keys, err := r.backup.OpenSecretKeys()
 	e.Fail(err)
 	r.result.LostSecrets = meta.RestoreSecretKeys(e, keys)

@@ -43,7 +43,9 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 	}
 	recipient, file := newIdentity(t)
 	backups = append(backups, take(bank, encrypted, "--encrypt-to "+recipient, "--identity "+file))
+	restoreParts := takeToS3(bank)
 	bank.stop()
+	restoreParts(old[2])
 	fence, ack := release()
 	before := give(old[0]) // after the backups
 	token := old[0].token()
@@ -146,8 +148,8 @@ func newIdentity(t *testing.T) (recipient, file string) {
 func take(b *bank, dest, createFlags, restoreFlags string) taken {
 	b.busy()
 	least := int(b.steps.Load())
-	out := b.nodes[1].sh(fmt.Sprintf("dcctl backup create --json %s %s 2> %[2]s.log || cat %[2]s.log", createFlags,
-		dest))
+	out := b.nodes[1].sh(fmt.Sprintf("dcctl backup create --json %s %s 2> %s || cat %[3]s", createFlags, dest,
+		filepath.Join(b.t.TempDir(), "log")))
 	var made struct{ ID string }
 	if err := json.Unmarshal([]byte(out), &made); err != nil {
 		b.t.Fatalf("%v: %s", err, out)

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -14,6 +15,15 @@ import (
 )
 
 func TestABackupOfAReleaseRestoresWhole(t *testing.T) {
+	eachBackup(t, func(t *testing.T, release string) {
+		m := unpackBackup(t, release)
+		made := m.restore(restore.Run)
+		m.startToday("", max(0, time.Until(made.Add(time.Minute))))
+		compare(t, release, "restored", m.run(release, "restored"))
+	})
+}
+
+func eachBackup(t *testing.T, test func(t *testing.T, release string)) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root: the stored files have several owners")
 	}
@@ -23,12 +33,7 @@ func TestABackupOfAReleaseRestoresWhole(t *testing.T) {
 	}
 	for _, archive := range archives {
 		release := filepath.Dir(archive)
-		t.Run(filepath.Base(release), func(t *testing.T) {
-			m := unpackBackup(t, release)
-			made := m.restore()
-			m.startToday("", max(0, time.Until(made.Add(time.Minute))))
-			compare(t, release, "restored", m.run(release, "restored"))
-		})
+		t.Run(filepath.Base(release), func(t *testing.T) { test(t, release) })
 	}
 }
 
@@ -40,7 +45,9 @@ func unpackBackup(t *testing.T, release string) *machine {
 }
 
 // restore does what `dcd restore` does, even if this machine's clock is before the backup's time, which it returns.
-func (m *machine) restore() time.Time {
+func (m *machine) restore(
+	run func(context.Context, *backup.Backup, restore.Target, uint64, *atomic.Int64) (restore.Result, error),
+) time.Time {
 	t, ctx := m.t, m.t.Context()
 	identities, err := backup.ReadIdentities(m.scratch + "/key.txt")
 	must(t, err)
@@ -54,7 +61,7 @@ func (m *machine) restore() time.Time {
 	dir, err := node.Setup{Dir: m.dir, Name: m.name, Listen: "127.0.0.1:0"}.BeginRestore()
 	must(t, err)
 	defer func() { must(t, dir.Close()) }()
-	_, err = restore.Run(ctx, b, dir, 1, new(atomic.Int64))
+	_, err = run(ctx, b, dir, 1, new(atomic.Int64))
 	must(t, err)
 	_, err = dir.Finish(ctx)
 	must(t, err)

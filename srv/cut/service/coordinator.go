@@ -62,6 +62,10 @@ func (c *Coordinator) Register(r grpc.ServiceRegistrar) { cutpb.RegisterBackupSe
 
 // Take implements cutpb.BackupServer. The cut lives as long as this call.
 func (c *Coordinator) Take(stream grpc.BidiStreamingServer[cutpb.TakeRequest, cutpb.Cut]) error {
+	if c.env.Map().UnfinishedRestore() != "" {
+		return dc.Errorf(dc.Busy, "backup", "", "the cluster's restore is unfinished, so a backup would lack blocks; "+
+			"run `dcctl backup restore-blocks DEST` first")
+	}
 	ctx, id := stream.Context(), rand.Uint64()|1
 	defer c.close(context.WithoutCancel(ctx), id)
 	cut, err := c.makeCut(ctx, id)

@@ -99,6 +99,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.dataTree(),
 		b.stashTree(),
 		b.backupTree(),
+		b.restoreTree(),
 		b.kvTree(),
 		b.topicsTree(),
 		b.kafkaTree(),

@@ -425,7 +425,7 @@ func (b *blockRows) write(tx storage.Tx) {
 		if b.moved {
 			continue
 		}
-		nodes := slices.Clone(r.row.Nodes)
+		nodes := slices.DeleteFunc(slices.Clone(r.row.Nodes), func(n uint64) bool { return n == uint64(file.InBackup) })
 		slices.Sort(nodes)
 		for _, n := range nodes {
 			tx.Set(garbageKey(dc.NodeID(n), []byte(id)), nil)

@@ -76,6 +76,9 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return leaveTrash(tx, op.LeaveTrash)
 	case *command.MetaCommand_LeftTrash:
 		return leftTrash(tx, op.LeftTrash), nil
+	case *command.MetaCommand_EndRestore:
+		SetRestoring(tx, "")
+		return &command.MetaResult{}, nil
 	case *command.MetaCommand_Finalize:
 		return finalize(tx, op.Finalize)
 	case *command.MetaCommand_AddGroup:

@@ -24,7 +24,7 @@ func Restore(e *edit.Editor, init []byte) {
 		groups = slices.Collect(Groups(r))
 	})
 	e.Each(storage.Span{KeysOnly: true}, func(tx storage.Tx, key, _ []byte) {
-		if key[0] != rowName && key[0] != rowDescriptor && !AuthRow(key) {
+		if !DescriptorRow(key) && !AuthRow(key) {
 			tx.Delete(key)
 		}
 	})
@@ -71,3 +71,15 @@ func RestoreSecretKeys(e *edit.Editor, encoded []byte) (lost []string) {
 	})
 	return lost
 }
+
+// SetRestoring records the backup that still has blocks of the cluster, or with "" that none has. Like the [Format], it
+// reaches every node with the map.
+func SetRestoring(tx storage.Tx, backup string) {
+	if g, ok := Group(tx, dc.MetaGroup); ok && g.Restoring != backup {
+		g.Restoring = backup
+		putGroup(tx, g)
+	}
+}
+
+// DescriptorRow tells whether [Named] may read a row.
+func DescriptorRow(key []byte) bool { return key[0] == rowName || key[0] == rowDescriptor }

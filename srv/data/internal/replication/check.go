@@ -40,7 +40,11 @@ func (c *Manager) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 	if len(page) == limit {
 		out.Next = page[limit-1].Block.Bytes()
 	}
+	out.Findings = restoreFindings(page)
 	for _, h := range page {
+		if file.Restoring(h.Nodes) {
+			continue
+		}
 		if fs := findings(members, h, corrupt); len(fs) > 0 && !h.deleted {
 			out.Findings = append(out.Findings, fs...)
 			if q.Repair {
@@ -72,7 +76,7 @@ func (c *Manager) heardPage(ctx context.Context, from file.BlockID, limit int) (
 
 // inDoubt tells whether no node has said that it has a good copy of a block, and one that may have has not been heard from.
 func inDoubt(members map[dc.NodeID]Member, h held) bool {
-	return !h.deleted && len(h.up) == 0 && len(keep(members, h)) > 0
+	return !h.deleted && !file.Restoring(h.Nodes) && len(h.up) == 0 && len(keep(members, h)) > 0
 }
 
 // readAll has the nodes read the blocks of a page.
@@ -140,4 +144,16 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		find("surplus", "it has %d copies, but should have %d", len(h.Nodes), wanted)
 	}
 	return all
+}
+
+// restoreFindings gives one finding for all blocks of a page that a restore has not finished with.
+func restoreFindings(page []held) []*dcpb.DataFinding {
+	page = slices.DeleteFunc(slices.Clone(page), func(h held) bool { return !file.Restoring(h.Nodes) })
+	if len(page) == 0 {
+		return nil
+	}
+	return []*dcpb.DataFinding{{
+		What: "restoring", Where: fmt.Sprintf("%d blocks from %s on", len(page), page[0].Block),
+		Text: "the restore is unfinished; run `dcctl backup restore-blocks DEST`",
+	}}
 }

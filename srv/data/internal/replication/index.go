@@ -195,6 +195,9 @@ func (c *Manager) Hear(events []any) {
 			continue
 		}
 		c.index.apply(placed)
+		if slices.Contains(placed.Was, uint64(file.InBackup)) && !slices.Contains(placed.Now, uint64(file.InBackup)) {
+			c.Recheck() // a restore has released the block, which now needs its other copies
+		}
 		// A late writer or an arriving slot can name a node after the walk over its blocks has passed.
 		members := c.view.Load().members
 		if slices.ContainsFunc(placed.Now, func(n uint64) bool { return members[dc.NodeID(n)].leaving() }) {

@@ -288,6 +288,10 @@ func (c *Manager) count(n *counts, h held) {
 	keep := keep(c.members, h)
 	n.blocks++
 	n.bytes += uint64(h.Bytes)
+	if file.Restoring(h.Nodes) { // neither lost nor waiting for a node
+		n.copies[copyCount{len(h.up), h.Layout.Replicas()}]++
+		return
+	}
 	n.copies[copyCount{len(keep), h.Layout.Replicas()}]++
 	if len(h.up) == 0 {
 		n.lost++

@@ -107,6 +107,9 @@ func (c *Manager) enqueue(h held) {
 
 // planNow plans for a block with the members as they are now. c.mu must be held.
 func (c *Manager) planNow(h held) (task, bool) {
+	if file.Restoring(h.Nodes) { // further copies could take the space of blocks that have none yet
+		return task{}, false
+	}
 	down := func(n dc.NodeID) bool { return !c.members[n].Up || c.members[n].Removed }
 	if slices.ContainsFunc(h.up, down) {
 		h.up = slices.DeleteFunc(slices.Clone(h.up), down)
@@ -120,7 +123,7 @@ func (c *Manager) planNow(h held) (task, bool) {
 // postponeLocked has a block that nothing can be done for tried again, if it needs work and the obstacle may pass
 // without a scan: no holder has answered, or the nodes that could take it are avoided for now.
 func (c *Manager) postponeLocked(h held) {
-	if h.deleted || h.shiftTo != 0 {
+	if h.deleted || h.shiftTo != 0 || file.Restoring(h.Nodes) {
 		return
 	}
 	keep := keep(c.members, h)

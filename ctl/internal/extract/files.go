@@ -1,0 +1,223 @@
+package extract
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"missingos/srv/backup"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// An item is an inode to restore.
+type item struct {
+	ino file.Ino
+	dir bool
+	// names are below the top, which is ".". Only a file can have several.
+	names []string
+}
+
+// A tree is a file, or a directory with all below it, that is being restored.
+type tree struct {
+	*Source
+	path   string // below /dc/data
+	layout data.Layout
+	items  map[file.Ino]*item
+	levels [][]*item // the directories, by depth
+	// unsettled has, by group, what changes across groups have decided and not yet written there.
+	unsettled map[dc.GroupID][]*command.DataRow
+	readers   map[int]storage.Reader // by the numbers of the data groups
+}
+
+// Files restores the file or directory that from names below /dc/data as to, which is a path of this machine.
+func (s *Source) Files(ctx context.Context, from, to string) (Result, error) {
+	if _, err := os.Lstat(to); err == nil {
+		return Result{}, exists(to)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return Result{}, err
+	}
+	if _, err := os.Stat(path.Dir(to)); err != nil {
+		return Result{}, fmt.Errorf("%w; make that directory first", err)
+	}
+	t := &tree{Source: s, path: from, items: map[file.Ino]*item{}, unsettled: map[dc.GroupID][]*command.DataRow{}}
+	if err := t.findItems(ctx); err != nil {
+		return Result{}, err
+	}
+	needed := map[int]bool{}
+	for ino := range t.items {
+		needed[t.layout.GroupOf(ino.Slot())] = true
+	}
+	groups := s.groups(func(g backup.Group) bool { return g.Kind == dc.KindData && needed[groupNumber(g)] })
+	shards, err := s.load(ctx, "reading inodes", groups, machineRows(func(key []byte) bool {
+		ino, ok := data.ContentRow(key)
+		return ok && t.items[ino] != nil
+	}))
+	if err != nil {
+		return Result{}, err
+	}
+	var result Result
+	err = t.viewSettled(shards, func() (err error) {
+		result, err = t.write(ctx, to)
+		return err
+	})
+	return result, err
+}
+
+func exists(path string) error {
+	return dc.Errorf(dc.Exists, "", path, "exists, and a restore overwrites nothing; choose another name with --to")
+}
+
+func groupNumber(g backup.Group) int {
+	n, _ := strconv.Atoi(strings.TrimPrefix(g.Name, dc.KindData+"/"))
+	return n
+}
+
+// findItems reads the names of all data groups, and walks to the top and through all below it.
+func (t *tree) findItems(ctx context.Context) error {
+	groups, names := t.groupsOfKind(dc.KindData), machineRows(data.NameRow)
+	if len(groups) == 1 { // then nothing is in another group, or on its way to one
+		names.past = data.PastEntries
+	}
+	shards, err := t.load(ctx, "reading names", groups, names)
+	if err != nil {
+		return err
+	}
+	defer t.closeShards()
+	err = view(shards, func(states []storage.GroupState) error {
+		t.layout = data.MergeLayouts(states)
+		for _, g := range states {
+			t.unsettled[g.Group] = data.Unsettled(g, states)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return t.viewSettled(shards, func() error { return t.walk(ctx) })
+}
+
+// viewSettled completes the changes across groups in shards, and calls read while they are t's readers.
+func (t *tree) viewSettled(shards []*shard, read func() error) error {
+	for _, sh := range shards {
+		if rows := t.unsettled[sh.group.ID]; len(rows) > 0 {
+			sh.Do(func(tx storage.Tx) { data.WriteRows(tx, rows) })
+		}
+	}
+	return view(shards, func(states []storage.GroupState) error {
+		t.readers = map[int]storage.Reader{}
+		for i, g := range states {
+			t.readers[groupNumber(shards[i].group)] = g
+		}
+		return read()
+	})
+}
+
+// reader gives the group that has an inode.
+func (t *tree) reader(ino file.Ino) (storage.Reader, error) {
+	if rd := t.readers[t.layout.GroupOf(ino.Slot())]; rd != nil {
+		return rd, nil
+	}
+	return nil, t.inconsistent("it lacks the group of inode %d", uint64(ino))
+}
+
+func (t *tree) shownPath(name string) string { return path.Join("/dc/data", t.path, name) }
+
+func (t *tree) walk(ctx context.Context) error {
+	top := &command.DataDentry{Ino: uint64(file.Root), Type: file.Dir}
+	for name := range strings.FieldsFuncSeq(t.path, func(r rune) bool { return r == '/' }) {
+		rd, err := t.reader(file.Ino(top.Ino))
+		if err != nil {
+			return err
+		}
+		if top.Type != file.Dir {
+			return dc.Errorf(dc.NotDir, "", t.shownPath(""),
+				"in the backup, what comes before %q is no directory; symbolic links are not followed", name)
+		}
+		var found bool
+		if top, found = data.Child(rd, file.Ino(top.Ino), name); !found {
+			return t.notFound(t.shownPath(""))
+		}
+	}
+	err := t.add(top, ".", 0)
+	for depth := 0; err == nil && depth < len(t.levels); depth++ {
+		for _, dir := range t.levels[depth] {
+			rd, err := t.reader(dir.ino)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return err
+			}
+			for name, entry := range data.Children(rd, dir.ino) {
+				if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
+					return t.inconsistent("%s has an entry named %q", t.shownPath(dir.names[0]), name)
+				}
+				if err := t.add(entry, path.Join(dir.names[0], name), depth+1); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return err
+}
+
+func (t *tree) add(entry *command.DataDentry, name string, depth int) error {
+	ino := file.Ino(entry.Ino)
+	it := cmp.Or(t.items[ino], &item{ino: ino, dir: entry.Type == file.Dir})
+	if t.items[ino], it.names = it, append(it.names, name); !it.dir {
+		return nil
+	}
+	if len(it.names) > 1 {
+		return t.inconsistent("the directory %s has two names", t.shownPath(name))
+	}
+	if depth == len(t.levels) {
+		t.levels = append(t.levels, nil)
+	}
+	t.levels[depth] = append(t.levels[depth], it)
+	return nil
+}
+
+// An inode is an item with its rows.
+type inode struct {
+	*item
+	*command.DataInode
+	extents []file.Extent
+	xattrs  []xattr
+}
+
+type xattr struct {
+	name  string
+	value []byte
+}
+
+func (t *tree) inode(it *item) (*inode, error) {
+	rd, err := t.reader(it.ino)
+	if err != nil {
+		return nil, err
+	}
+	in := &inode{item: it}
+	if in.DataInode, err = data.Inode(rd, it.ino); err != nil || (in.Mode&file.TypeMask == file.Dir) != it.dir {
+		return nil, t.inconsistent("%s has no inode of its type", t.shownPath(it.names[0]))
+	}
+	for from := int64(0); from < in.Size; {
+		var page []file.Extent
+		page, from = data.Extents(rd, in.DataInode, from, math.MaxInt)
+		in.extents = append(in.extents, page...)
+	}
+	root := &command.DataCaller{}
+	names, err := data.Xattrs(rd, root, it.ino)
+	for _, name := range slices.Backward(names) { // access control lists last, since they can forbid setting the others
+		value, failure := data.Xattr(rd, root, it.ino, []byte(name))
+		in.xattrs, err = append(in.xattrs, xattr{name, value}), cmp.Or(err, failure)
+	}
+	return in, err
+}

@@ -1,0 +1,110 @@
+package extract
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/fsync"
+	"missingos/srv/restore/restorepb"
+)
+
+// The entries of a staging directory.
+const (
+	lockName = "lock"
+	topName  = "partial"
+)
+
+// A stagingDir is a private directory beside the target, in which that is built. All paths into it begin at its
+// descriptor, so a user who may rename it cannot lead the writes elsewhere.
+type stagingDir struct {
+	target    string
+	dir, lock *os.File
+	root      string
+}
+
+// openStaging makes the staging directory of a target, or empties the one that a killed run has left.
+func openStaging(target string) (*stagingDir, error) {
+	path := filepath.Join(filepath.Dir(target), restorepb.StagingName(filepath.Base(target)))
+	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	dir, err := openOwnDir(path)
+	if err != nil {
+		return nil, err
+	}
+	s := &stagingDir{target: target, dir: dir, root: fmt.Sprint("/proc/self/fd/", dir.Fd())}
+	if s.lock, err = os.OpenFile(filepath.Join(s.root, lockName), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+		return nil, errors.Join(err, dir.Close())
+	}
+	err = syscall("flock", path, func() error { return unix.Flock(int(s.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		err = fmt.Errorf("another restore to %s is running", target)
+	}
+	if err == nil {
+		err = s.reset()
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.lock.Close(), dir.Close())
+	}
+	return s, nil
+}
+
+// reset leaves the directory with only its lock, and with nothing that new files would inherit.
+func (s *stagingDir) reset() error {
+	err := syscall("removexattr", s.dir.Name(), func() error {
+		return unix.Fremovexattr(int(s.dir.Fd()), "system.posix_acl_default")
+	})
+	if err != nil && !errors.Is(err, unix.ENODATA) && !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	_ = writeControl(s.root, "trash off") // outside /dc/data there is no trash either
+	return cmp.Or(s.dir.Chmod(0o700), s.removeTop())
+}
+
+func (s *stagingDir) path(name string) string { return filepath.Join(s.root, topName, name) }
+
+func (s *stagingDir) contains(path string) bool { return strings.HasPrefix(path, s.root+"/") }
+
+func (s *stagingDir) removeTop() error {
+	if _, err := os.Lstat(s.path(".")); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if writeControl(s.root, "remove-tree "+topName) == nil {
+		return nil
+	}
+	// Other users than root need the rights back that the restored modes have taken.
+	_ = filepath.WalkDir(s.path("."), func(path string, entry fs.DirEntry, _ error) error {
+		if entry != nil && entry.IsDir() {
+			_ = os.Chmod(path, 0o700) // RemoveAll reports what matters
+		}
+		return nil
+	})
+	return os.RemoveAll(s.path("."))
+}
+
+// publish gives the top its name, unless something else has taken that meanwhile.
+func (s *stagingDir) publish() error {
+	err := syscall("rename to", s.target, func() error {
+		return unix.Renameat2(int(s.dir.Fd()), topName, unix.AT_FDCWD, s.target, unix.RENAME_NOREPLACE)
+	})
+	if errors.Is(err, fs.ErrExist) {
+		return exists(s.target)
+	} else if err != nil {
+		return err
+	}
+	return fsync.Path(filepath.Dir(s.target))
+}
+
+// remove removes the directory with all that is left in it.
+func (s *stagingDir) remove() error {
+	defer s.dir.Close()
+	defer s.lock.Close()
+	return cmp.Or(s.removeTop(), os.Remove(s.lock.Name()), os.Remove(s.dir.Name()))
+}

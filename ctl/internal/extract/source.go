@@ -1,0 +1,226 @@
+package extract
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/backup"
+	"missingos/srv/cut"
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/edit"
+	"missingos/storage/machine/meta"
+)
+
+const scratchPrefix = "dcctl-restore-"
+
+// A Phase announces a step, and returns where to count its bytes.
+type Phase func(doing string) *backup.Progress
+
+// A Result tells what was restored.
+type Result struct {
+	Kind  string `json:"kind"`  // file, directory, table or topic
+	Count int64  `json:"count"` // of names, rows or messages
+	Bytes int64  `json:"bytes"` // of their content
+	// Notes say what could not be kept.
+	Notes []string `json:"notes,omitempty"`
+	// MissingFiles were left out, because the backup lacks some of their blocks.
+	MissingFiles []string `json:"missing_files,omitempty"`
+}
+
+func (r *Result) note(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+}
+
+// A Source restores one thing from a backup. The caller must Close it.
+type Source struct {
+	backup  *backup.Backup
+	phase   Phase
+	scratch *os.File // locked while it is in use
+	made    int
+	open    []*shard
+}
+
+// Open makes a scratch directory in tempDir, and removes those that killed runs have left.
+func Open(b *backup.Backup, tempDir string, phase Phase) (*Source, error) {
+	removeAbandoned(tempDir)
+	dir, err := os.MkdirTemp(tempDir, scratchPrefix)
+	if err != nil {
+		return nil, fmt.Errorf("%w; set TMPDIR to a directory for the backup's rows", err)
+	}
+	scratch, err := os.Open(dir)
+	if err != nil {
+		return nil, errors.Join(err, os.Remove(dir))
+	}
+	_ = unix.Flock(int(scratch.Fd()), unix.LOCK_EX) // where that fails, so does the attempt of removeAbandoned
+	return &Source{backup: b, phase: phase, scratch: scratch}, nil
+}
+
+func removeAbandoned(tempDir string) {
+	paths, _ := filepath.Glob(filepath.Join(tempDir, scratchPrefix+"*"))
+	for _, path := range paths {
+		dir, err := openOwnDir(path)
+		if err != nil {
+			continue
+		}
+		// An empty one may be new, and not locked yet.
+		names, _ := dir.Readdirnames(1)
+		if len(names) > 0 && unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+			_ = os.RemoveAll(path) // the next run tries again
+		}
+		dir.Close()
+	}
+}
+
+// openOwnDir opens a directory that only this user can enter.
+func openOwnDir(path string) (*os.File, error) {
+	dir, err := os.OpenFile(path, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	var st unix.Stat_t
+	if err = unix.Fstat(int(dir.Fd()), &st); err == nil && (int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0) {
+		err = fmt.Errorf("%s is in the way, and is not private to this user; remove it", path)
+	}
+	if err != nil {
+		return nil, errors.Join(err, dir.Close())
+	}
+	return dir, nil
+}
+
+// Close removes the scratch directory.
+func (s *Source) Close() error {
+	s.closeShards()
+	return errors.Join(os.RemoveAll(s.scratch.Name()), s.scratch.Close())
+}
+
+// A shard has some rows of a group.
+type shard struct {
+	*edit.Editor
+	group backup.Group
+	dir   string
+}
+
+func (s *Source) closeShards() {
+	for _, sh := range s.open {
+		_, _ = sh.Close(), os.RemoveAll(sh.dir) // all that was needed has been read
+	}
+	s.open = nil
+}
+
+// A selection says which rows of a group to keep. It gets the keys of a snapshot.
+type selection struct {
+	keep func(key []byte) bool
+	past func(key []byte) bool // optional: no further row is needed
+}
+
+// machineRows selects by the keys of the state machine, and so keeps large values whole.
+func machineRows(keep func(key []byte) bool) selection {
+	return selection{keep: func(key []byte) bool {
+		key, ok := storage.MachineKey(key)
+		return ok && keep(key)
+	}}
+}
+
+var errPast = errors.New("no further row is needed")
+
+// load streams the rows of groups into a shard each.
+func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, rows selection) ([]*shard, error) {
+	progress, first := s.phase(doing), len(s.open)
+	for _, g := range groups {
+		progress.Total.Add(g.Rows.Bytes)
+	}
+	for _, g := range groups {
+		selected := func(put func(key []byte, meta byte, value []byte) error) error {
+			err := s.backup.Rows(ctx, g.ID, func(row cut.Row) error {
+				progress.Done.Add(int64(len(row.Key) + len(row.Value)))
+				if rows.past != nil && rows.past(row.Key) {
+					return errPast
+				} else if !rows.keep(row.Key) {
+					return nil
+				}
+				return put(row.Key, row.Meta, row.Value)
+			})
+			if err == errPast {
+				return nil
+			}
+			return err
+		}
+		s.made++
+		dir := filepath.Join(s.scratch.Name(), fmt.Sprint(s.made))
+		err := storage.Import(ctx, dir, storage.Mark{Index: g.Index, Term: g.Term}, g.Clock, selected)
+		if errors.Is(err, unix.ENOSPC) || errors.Is(err, dc.NoSpace) {
+			return nil, fmt.Errorf("%w; set TMPDIR to a directory with more free space", err)
+		} else if err != nil {
+			return nil, err
+		}
+		e, err := edit.Open(dir, g.Clock)
+		if err != nil {
+			return nil, err
+		}
+		s.open = append(s.open, &shard{e, g, dir})
+	}
+	return slices.Clone(s.open[first:]), nil
+}
+
+// groups selects groups of the backup, in the order of their ids.
+func (s *Source) groups(keep func(backup.Group) bool) []backup.Group {
+	return slices.DeleteFunc(slices.Clone(s.backup.Groups), func(g backup.Group) bool { return !keep(g) })
+}
+
+func (s *Source) groupsOfKind(kind string) []backup.Group {
+	return s.groups(func(g backup.Group) bool { return g.Kind == kind })
+}
+
+// view calls read with the states of shards, in their order.
+func view(shards []*shard, read func([]storage.GroupState) error) error {
+	var next func(states []storage.GroupState) error
+	next = func(states []storage.GroupState) error {
+		if len(states) == len(shards) {
+			return read(states)
+		}
+		sh := shards[len(states)]
+		if err := sh.Err(); err != nil {
+			return err
+		}
+		return sh.Shard.View(func(rd storage.Reader) error {
+			return next(append(states, storage.GroupState{Reader: rd, Group: sh.group.ID}))
+		})
+	}
+	return next(nil)
+}
+
+// descriptor finds a table or topic.
+func (s *Source) descriptor(ctx context.Context, kind, name string) (d *command.MetaDescriptor, _ error) {
+	shards, err := s.load(ctx, "reading names", s.groupsOfKind(dc.KindMeta), machineRows(meta.DescriptorRow))
+	if err != nil {
+		return nil, err
+	}
+	defer s.closeShards()
+	err = view(shards, func(states []storage.GroupState) error {
+		for _, g := range states {
+			if found, ok := meta.Named(g, kind, name); ok {
+				d = found
+				return nil
+			}
+		}
+		return s.notFound(kind + " " + name)
+	})
+	return d, err
+}
+
+func (s *Source) notFound(what string) error {
+	return dc.Errorf(dc.NotFound, "", "", "backup %s has no %s; `dcctl backup ls` lists others for --backup",
+		s.backup.ID, what)
+}
+
+func (s *Source) inconsistent(format string, args ...any) error {
+	return dc.Errorf(dc.Corrupt, "", "", "backup %s is inconsistent: %s", s.backup.ID, fmt.Sprintf(format, args...))
+}
