@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 
+	"missingos/fs"
 	"missingos/srv/auth/authclient"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -21,7 +22,9 @@ func (b *set) webTree() tree.Tree {
 		}
 		mux := http.NewServeMux()
 		mux.Handle("GET /metrics", b.metrics.OwnHandler())
-		mux.Handle("/ui/", page.Data(b.pageSources(env)))
+		sources, storage := b.pageSources(env), &pageStorage{Jobs: b.jobs, data: b.data, node: env.Node}
+		sources.Storage, sources.Control, sources.Audit = storage, b.jobs.Control, env.Audit
+		mux.Handle("/ui/", page.Data(sources))
 		for pattern, handler := range env.HTTP() {
 			mux.Handle(pattern, handler)
 		}
@@ -41,7 +44,10 @@ func (b *set) webTree() tree.Tree {
 			return tree.Parts{}, err
 		}
 		b.web = server
-		return tree.Parts{Run: []tree.Loop{func(context.Context) { server.Serve() }}, Close: server.Close}, nil
+		return tree.Parts{
+			Run: []tree.Loop{func(context.Context) { server.Serve() }}, Close: server.Close,
+			Mount: func(cfg *fs.Config) { storage.trees = cfg.Rooms },
+		}, nil
 	}}
 }
 

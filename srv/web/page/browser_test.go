@@ -42,7 +42,7 @@ func TestInABrowserHostileTextStaysText(t *testing.T) {
 		b.Window(window.width, 900, window.scheme)
 		for _, view := range []string{
 			"", "nodes", "node?name=n1", "jobs", "job?name=" + name, "processes", "plots",
-			"log", "slow", "trace?id=" + traceID,
+			"storage", "log", "slow", "trace?id=" + traceID,
 		} {
 			b.Open(origin + "/#/" + view)
 			b.WaitText(hostile)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,7 +42,7 @@ func (f *fake) sources() Sources {
 		Cluster: "c0ffee", Node: "n1", Version: "1.0", HasToken: true, Now: time.Now,
 		Status: f.status, KnownStatus: f.knownStatus, Size: func() int { return f.nodes },
 		Down: func(n dc.NodeID) bool { return n == 2 },
-		Jobs: fakeJobs{f}, Processes: f, Metrics: f, Logs: f, Traces: f,
+		Jobs: fakeJobs{f}, Processes: f, Metrics: f, Logs: f, Traces: f, Storage: f,
 	}
 }
 
@@ -138,6 +139,9 @@ func (f *fake) Query(_ context.Context, q metrics.Query) (metrics.Result, error)
 	f.mu.Lock()
 	f.exprs = append(f.exprs, q.Expr)
 	f.mu.Unlock()
+	if strings.HasPrefix(q.Expr, "{__name__") {
+		return f.stored(q.Expr), nil
+	}
 	switch q.Expr {
 	case "(":
 		return metrics.Result{}, dc.Errorf(dc.Invalid, "", "", "1:2: unclosed left parenthesis")

@@ -93,6 +93,8 @@ type jobDetail struct {
 	Why   string    `json:"why"`
 	Tasks []taskRow `json:"tasks"`
 	Next  uint32    `json:"next,omitempty"`
+	// MayControl says that the page offers to change the job.
+	MayControl bool `json:"mayControl"`
 }
 
 // jobsByID is a [Jobs] that can also give a job with its health, which a look-up by name leaves out.
@@ -121,7 +123,7 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	if err != nil {
 		return jobDetail{}, explainJobs(err)
 	}
-	d := jobDetail{Job: rowOf(j), Tasks: []taskRow{}}
+	d := jobDetail{Job: rowOf(j), Tasks: []taskRow{}, MayControl: p.mayControl(ctx, j)}
 	if d.Why, err = p.Jobs.Why(ctx, j.Id); err != nil {
 		return jobDetail{}, explainJobs(err)
 	}

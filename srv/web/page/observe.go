@@ -64,7 +64,7 @@ func (p *page) alerts(ctx context.Context, _ url.Values) (alertList, error) {
 	list, position := alertList{Groups: []alertGroup{}, Missing: missingOf(silent)}, map[metrics.Alert]int{}
 	for _, a := range alerts {
 		subject := a.Subject
-		a.Subject = ""
+		a.Subject, a.Rule = "", nil
 		if _, known := position[a]; !known {
 			if len(list.Groups) == pageRows {
 				list.Omitted++

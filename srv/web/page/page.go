@@ -52,6 +52,12 @@ type Sources struct {
 	Metrics   metrics.Reader
 	Logs      logs.Searcher
 	Traces    trace.Reader
+	// Storage, if set, adds the view of the storage.
+	Storage Storage
+
+	// Control, if set, carries out a command on a job, and Audit then records it.
+	Control func(context.Context, *work.Control) error
+	Audit   func(dc.AuditEvent)
 }
 
 // Jobs is what the page needs of client.Jobs. The service leaves out what the caller may not read.
@@ -83,13 +89,21 @@ func Data(sources Sources) http.Handler {
 	mux.Handle("GET /ui/log", serveJSON(p.log))
 	mux.Handle("GET /ui/slow", serveJSON(p.slow))
 	mux.Handle("GET /ui/trace", serveJSON(p.trace))
+	mux.HandleFunc("POST /ui/control", p.serveControl)
+	if p.Storage != nil {
+		mux.Handle("GET /ui/space", serveJSON(p.space))
+		mux.Handle("GET /ui/disks", serveJSON(p.disks))
+		mux.Handle("GET /ui/tables", serveJSON(p.tables))
+		mux.Handle("GET /ui/topics", serveJSON(p.topics))
+		mux.Handle("GET /ui/volumes", serveJSON(p.volumes))
+	}
 	return mux
 }
 
 // Observes tells whether a path only reads what is needed to examine an outage.
 func Observes(path string) bool {
 	switch strings.TrimPrefix(path, "/ui/") {
-	case "session", "health", "nodes", "node", "processes", "alerts", "plot", "log", "slow", "trace":
+	case "session", "health", "nodes", "node", "processes", "alerts", "plot", "log", "slow", "trace", "disks":
 		return true
 	}
 	return false

@@ -47,9 +47,9 @@ export function heading(title, ...links) {
 }
 
 const tones = new Map(Object.entries({
-  good: ['up', 'running'],
+  good: ['up', 'running', 'held'],
   warn: ['draining', 'pending', 'placed', 'waiting', 'stopping', 'paused', 'warning', 'unknown'],
-  bad: ['down', 'failed', 'critical', 'restart-loop', 'not-ready', 'runs-failing'],
+  bad: ['down', 'failed', 'critical', 'restart-loop', 'not-ready', 'runs-failing', 'lost'],
   done: ['succeeded'],
 }).flatMap(([tone, words]) => words.map(word => [word, tone])));
 

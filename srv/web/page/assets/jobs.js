@@ -1,5 +1,6 @@
 // The list of jobs, and one job with its tasks.
 
+import { jobButtons } from './control.js';
 import { badge, el, empty, facts, filters, heading, jobLink, link, nodeLink, pager, table } from './dom.js';
 import { count, duration, time } from './format.js';
 import { logPanel } from './log.js';
@@ -50,7 +51,7 @@ export function jobsView(params) {
 
 export function jobView(params) {
   const job = params.name ?? '';
-  const render = ({ job: j, why, tasks, next }) => [
+  const render = ({ job: j, why, tasks, next, mayControl }) => [
     facts([
       ['Phase', phase(j)],
       ['Type', j.type],
@@ -61,6 +62,7 @@ export function jobView(params) {
       ['Submitted', time(j.submitted)],
       ['Ended', time(j.ended)],
     ]),
+    mayControl && jobButtons(j),
     j.detail && el('pre.why', j.detail),
     why && el('pre.why', why.trimEnd()),
     tasks.length ? table('Tasks', [

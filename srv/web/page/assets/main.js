@@ -10,6 +10,7 @@ import { leaveView } from './panel.js';
 import { plotsView } from './plots.js';
 import { processesView } from './processes.js';
 import { arrivesToSignIn, endSession, handleSignIn, identify, signInView } from './signin.js';
+import { storageView } from './storage.js';
 import { slowView, traceView } from './traces.js';
 
 /** The views by name, each with the section of the navigation that it belongs to. */
@@ -19,6 +20,7 @@ const views = new Map([
   ['node', [nodeView, 'nodes']],
   ['jobs', [jobsView, 'jobs']],
   ['job', [jobView, 'jobs']],
+  ['storage', [storageView, 'storage']],
   ['processes', [processesView, 'processes']],
   ['plots', [plotsView, 'plots']],
   ['log', [logView, 'log']],
