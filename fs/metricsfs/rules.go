@@ -43,8 +43,8 @@ type notifyFile struct {
 }
 
 func newNotifyFile(a Alerting) notifyFile {
-	f := a.NotifyFile()
-	return notifyFile{newDocument("metrics/notify", f, metrics.MaxNotifyBytes, func(context.Context) int64 { return 0 }), f}
+	f, size := a.NotifyFile(), func(context.Context) int64 { return 0 }
+	return notifyFile{newDocument("metrics/notify", f, metrics.MaxNotifyBytes, size), f}
 }
 
 func (f notifyFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
@@ -97,7 +97,7 @@ func (d rulesDir) Unlink(ctx context.Context, name string) error {
 
 func (d rulesDir) Rename(ctx context.Context, name string, to synth.Node, newName string, flags uint32) error {
 	if to.Key() != d.Key() || flags&^unix.RENAME_NOREPLACE != 0 {
-		return dc.Errorf(dc.Invalid, "rename", d.Key()+"/"+name, "a rule file can only get another name in its directory")
+		return dc.Errorf(dc.Invalid, "rename", d.Key()+"/"+name, "a rule file can only be renamed in its directory")
 	}
 	return d.a.RuleFile(name).Rename(ctx, newName, flags == 0)
 }

@@ -59,8 +59,10 @@ func surveyOf(
 		leaderless = leaderless || a.Name == alertNoQuorum
 		unlisted[a.Name] = unlisted[a.Name] || a.Subject == otherSubjects
 		found = append(found, &dcpb.AlertingAlert{
-			Labels:      map[string]string{model.AlertNameLabel: a.Name, "severity": string(a.Severity), "subject": a.Subject},
-			Annotations: map[string]string{"summary": a.Problem, "action": a.Action},
+			Labels: map[string]string{
+				model.AlertNameLabel: a.Name, "severity": string(a.Severity), "subject": labelValue(a.Subject),
+			},
+			Annotations: map[string]string{"summary": labelValue(a.Problem), "action": labelValue(a.Action)},
 			Witnesses:   witnesses[alertKey{a.Name, a.Subject}],
 		})
 	}
@@ -69,7 +71,8 @@ func surveyOf(
 		if name == AlertNodeDown || name == alertNoQuorum { // silence would show these
 			return unlisted[name]
 		}
-		return unlisted[name] || leaderless || slices.ContainsFunc(a.Witnesses, func(id uint64) bool { return silent[id] })
+		return unlisted[name] || leaderless ||
+			slices.ContainsFunc(a.Witnesses, func(id uint64) bool { return silent[id] })
 	}
 }
 

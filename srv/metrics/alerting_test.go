@@ -164,13 +164,17 @@ func TestRulesGiveWhatPromtoolExpects(t *testing.T) {
 				for _, a := range alerts {
 					if a.Name == name {
 						fired[name] = true
-						expected = append(expected, object{"exp_labels": a.Rule.Labels, "exp_annotations": a.Rule.Annotations})
+						expected = append(expected,
+							object{"exp_labels": a.Rule.Labels, "exp_annotations": a.Rule.Annotations})
 					}
 				}
 				alertTests = append(alertTests, object{"eval_time": at, "alertname": name, "exp_alerts": expected})
 			}
-			for _, expr := range []string{"shop:load:sum", "shop:load:high", "ALERTS", "count_over_time(shop:load:high[65s])"} {
-				exprTests = append(exprTests, object{"eval_time": at, "expr": expr, "exp_samples": samplesOf(t, s, expr)})
+			for _, expr := range []string{
+				"shop:load:sum", "shop:load:high", "ALERTS", "count_over_time(shop:load:high[65s])",
+			} {
+				exprTests = append(exprTests,
+					object{"eval_time": at, "expr": expr, "exp_samples": samplesOf(t, s, expr)})
 			}
 		}
 	})
@@ -182,7 +186,8 @@ func TestRulesGiveWhatPromtoolExpects(t *testing.T) {
 		for _, v := range values {
 			words = append(words, strings.Replace(FormatValue(v), "-1", "stale", 1))
 		}
-		input = append(input, object{"series": `load{node="n1",shard="` + shard + `"}`, "values": strings.Join(words, " ")})
+		input = append(input,
+			object{"series": `load{node="n1",shard="` + shard + `"}`, "values": strings.Join(words, " ")})
 	}
 	promtoolTest(t, comparedRules,
 		object{"interval": "10s", "input_series": input, "alert_rule_test": alertTests, "promql_expr_test": exprTests})
@@ -194,20 +199,24 @@ func samplesOf(t *testing.T, s *Service, expr string) (samples []object) {
 		t.Fatal(err)
 	}
 	for _, series := range result.Series {
-		samples = append(samples, object{"labels": labels.FromMap(series.Labels).String(), "value": series.Points[0].Value})
+		samples = append(samples,
+			object{"labels": labels.FromMap(series.Labels).String(), "value": series.Points[0].Value})
 	}
 	return samples
 }
 
 func promtoolTest(t *testing.T, rules string, test object) {
 	dir := t.TempDir()
-	text, err := json.Marshal(object{"rule_files": []string{"rules.yml"}, "evaluation_interval": "10s", "tests": []object{test}})
+	text, err := json.Marshal(object{
+		"rule_files": []string{"rules.yml"}, "evaluation_interval": "10s", "tests": []object{test},
+	})
 	err = errors.Join(err, os.WriteFile(filepath.Join(dir, "test.yml"), text, 0o600),
 		os.WriteFile(filepath.Join(dir, "rules.yml"), []byte(rules), 0o600))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("promtool", "test", "rules", filepath.Join(dir, "test.yml")).CombinedOutput(); err != nil {
+	out, err := exec.Command("promtool", "test", "rules", filepath.Join(dir, "test.yml")).CombinedOutput()
+	if err != nil {
 		t.Errorf("promtool's results (got) differ from ours (exp): %v\n%s", err, out)
 	}
 }
@@ -217,7 +226,8 @@ func TestAGroupKeepsItsIntervalAndItsSeriesEndWithIt(t *testing.T) {
 		s := withAlerting(t)
 		const text = `groups:
 - {name: slow, interval: 1m, labels: {job: j}, rules: [{record: 'a:b', expr: time() % 3600}]}
-- {name: late, query_offset: 1h, rules: [{alert: Late, expr: vector(time() % 86400), annotations: {summary: '{{$value}}'}}]}`
+- {name: late, query_offset: 1h,
+  rules: [{alert: Late, expr: vector(time() % 86400), annotations: {summary: '{{$value}}'}}]}`
 		if err := s.RuleFile("f").Write(user, []byte(text), false); err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +236,8 @@ func TestAGroupKeepsItsIntervalAndItsSeriesEndWithIt(t *testing.T) {
 		if got := valuesOf(t, s, Query{Expr: `{__name__="a:b",job="j"}[10m]`}); got != "0 60 120" {
 			t.Errorf("the samples are %s", got)
 		}
-		if alerts, _, _ := s.Alerts(user); len(alerts) != 1 || alerts[0].Problem != "82940" || alerts[0].Subject != "owner=1000" {
+		alerts, _, _ := s.Alerts(user)
+		if len(alerts) != 1 || alerts[0].Problem != "82940" || alerts[0].Subject != "owner=1000" {
 			t.Errorf("the alerts are %v", alerts)
 		}
 		pass(DefaultBlockSpan)
@@ -276,7 +287,8 @@ func TestARuleThatFailsIsAnAlertAndEndsNothing(t *testing.T) {
 func TestABuiltInAlertEndsOnlyIfItsReporterCanTell(t *testing.T) {
 	n1, n2 := tree.Member{ID: 1, Name: "n1"}, tree.Member{ID: 2, Name: "n2"}
 	answer := func(n tree.Member, a *dcpb.MetricsAlert) tree.Answer[dcpb.MetricsAlertsReply] {
-		return tree.Answer[dcpb.MetricsAlertsReply]{Node: n, Reply: &dcpb.MetricsAlertsReply{Alerts: []*dcpb.MetricsAlert{a}}}
+		reply := &dcpb.MetricsAlertsReply{Alerts: []*dcpb.MetricsAlert{a}}
+		return tree.Answer[dcpb.MetricsAlertsReply]{Node: n, Reply: reply}
 	}
 	answers := []tree.Answer[dcpb.MetricsAlertsReply]{
 		answer(n1, alert(Critical, "disk-full", "n1", "", "")), answer(n2, alert(Critical, "disk-full", "n2", "", "")),

@@ -70,7 +70,8 @@ func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Se
 	from := q.s.formerMember(node)
 	selected := slices.DeleteFunc(set.Series(), func(series *history.Series) bool {
 		l := series.Labels
-		return !shows(q.viewer, node, l.Get(jobLabel)) || !believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
+		return !shows(q.viewer, node, l.Get(jobLabel)) ||
+			!believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
 	})
 	if q.s.recorded != nil && !from.Worker && mayBeRecorded(sel) {
 		key := copiesKey{q.s.recorded.archive, node}

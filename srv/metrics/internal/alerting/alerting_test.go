@@ -127,11 +127,23 @@ func TestTheAlertsOfTwoEvaluatorsAllEnd(t *testing.T) {
 	old.alerts = []*dcpb.AlertingAlert{proto.CloneOf(yields.alerts[1])}
 	stays.merge(yields.replace(state()))
 	stays.find(finding{}, false)
-	if got, want := stays.take("hook"), "both RESOLVED, only RESOLVED"; got != want && got != "only RESOLVED, both RESOLVED" {
+	if got, want := stays.take("hook"), "both RESOLVED, only RESOLVED"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if back := old.replace(state()); len(back) > 0 {
 		t.Errorf("a node with an old state brings back %v", back)
+	}
+}
+
+func TestAlertsFollowAClockThatIsSetBack(t *testing.T) {
+	l := newLedger(1)
+	l.find(finding{}, false, "a")
+	before := l.changed
+	l.at = l.at.Add(-10 * time.Minute)
+	l.find(finding{}, false, "a", "b")
+	if fired := l.alerts[1].FiredMs; fired != l.at.UnixMilli() || l.changed <= before {
+		t.Errorf("at %d an alert starts at %d, and the state goes from %d to %d",
+			l.at.UnixMilli(), fired, before, l.changed)
 	}
 }
 
@@ -173,12 +185,14 @@ func TestAnAlertIsOneLineWithThreeWordsFirst(t *testing.T) {
 }
 
 func TestReceivers(t *testing.T) {
-	got, err := parseReceivers([]byte("# pager\nalertmanager http://u:p@am:9093/prefix/\n\nwebhook https://h/x?k=1 # chat\n" +
-		"alertmanager http://u:p@am:9093/prefix/api/v2/alerts\n"))
+	got, err := parseReceivers([]byte("# pager\nalertmanager http://u:p@am:9093/prefix/\n\n" +
+		"webhook https://h/x?k=1 # chat\nalertmanager http://u:p@am:9093/prefix/api/v2/alerts\n"))
 	if err != nil || len(got) != 2 || got[0].url != "http://u:p@am:9093/prefix/api/v2/alerts" || got[1].line != 4 {
 		t.Errorf("got %v, %v", got, err)
 	}
-	for _, line := range []string{"mail secret", "webhook", "webhook secret", "webhook ftp://secret", "webhook http://secret/%"} {
+	for _, line := range []string{
+		"mail secret", "webhook", "webhook secret", "webhook ftp://secret", "webhook http://secret/%",
+	} {
 		err := CheckNotify(fmt.Appendf(nil, "\n%s\n", line))
 		if err == nil || !strings.Contains(err.Error(), "line 2: ") || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: %v", line, err)

@@ -117,7 +117,7 @@ func (s *Service) syncRequest(others []tree.Member) *dcpb.AlertingSyncRequest {
 	}
 	for _, m := range others {
 		p, answered := s.peers[m.ID]
-		if p.config < req.ConfigMs && (answered || !req.Evaluating) {
+		if answered && p.config < req.ConfigMs {
 			req.Config = s.config
 		}
 		if answered && p.state != req.StateMs && req.Evaluating && req.State == nil {

@@ -86,7 +86,9 @@ func (s *Service) Files(ctx context.Context, req *request) (_ []*dcpb.AlertingFi
 // Files implements dcpb.AlertingServer.
 func (v server) Files(ctx context.Context, req *request) (reply *dcpb.AlertingFilesReply, err error) {
 	s, who := v.s, rpc.Principal(req.Header)
-	reply = &dcpb.AlertingFilesReply{}
+	if reply = new(dcpb.AlertingFilesReply); !s.isCandidate() { // its copy is not kept up to date
+		return nil, dc.Errorf(dc.Unavailable, "", "", "node %s does not hold the meta group", s.env.Name)
+	}
 	if req.Op > dcpb.AlertingFilesRequest_CHECK {
 		return reply, s.change(ctx, who, req)
 	}
@@ -216,7 +218,8 @@ func (s *Service) change(ctx context.Context, who dc.Principal, req *request) (e
 	if err == nil {
 		s.announce(ctx, config)
 	} else if limited.Err() != nil && ctx.Err() == nil {
-		err = dc.Errorf(dc.Unavailable, "", "", "/dc/data has not stored it within %s, and needs a quorum", changeTimeout)
+		err = dc.Errorf(dc.Unavailable, "", "", "it needs a quorum, and /dc/data has not answered in %s",
+			changeTimeout)
 	}
 	return err
 }

@@ -15,10 +15,11 @@ import (
 // A ledger has the alerts that are pending or firing, and those that have ended lately. The labels and annotations of
 // an alert are replaced, never changed. It is not safe for concurrent use.
 type ledger struct {
-	now     func() time.Time
-	alerts  []*dcpb.AlertingAlert
-	changed int64  // the time of the last change in Unix milliseconds, made unique
-	author  uint64 // the evaluator that made it
+	now       func() time.Time
+	alerts    []*dcpb.AlertingAlert
+	changed   int64  // the time of the last change in Unix milliseconds, made unique
+	author    uint64 // the evaluator that made it
+	lastEvent int64
 }
 
 // A finding is the outcome of one evaluation of a rule, or of one look at the built-in alerts.
@@ -55,6 +56,17 @@ func (l *ledger) stamp() int64 {
 	return l.changed
 }
 
+// eventTime is the time of a start or an end. It puts the events of one moment in order, and unlike a stamp it follows
+// a clock that is set back.
+func (l *ledger) eventTime() int64 {
+	l.stamp()
+	now := l.now().UnixMilli()
+	if l.lastEvent++; l.lastEvent < now || l.lastEvent > now+time.Minute.Milliseconds() {
+		l.lastEvent = now
+	}
+	return l.lastEvent
+}
+
 // apply moves the alerts of a rule on as Prometheus does, and returns those that are pending or firing.
 func (l *ledger) apply(f finding, receivers []receiver) (open []*dcpb.AlertingAlert) {
 	at, absent := f.at.UnixMilli(), map[string]*dcpb.AlertingAlert{}
@@ -68,21 +80,24 @@ func (l *ledger) apply(f finding, receivers []receiver) (open []*dcpb.AlertingAl
 		delete(absent, keyOf(found))
 		if a == nil {
 			a = &dcpb.AlertingAlert{
-				File: f.file, Rule: f.rule, Owner: f.owner.UID, Admin: f.owner.Admin, Labels: found.Labels, ActiveMs: at,
+				File: f.file, Rule: f.rule, Owner: f.owner.UID, Admin: f.owner.Admin,
+				Labels: found.Labels, ActiveMs: at,
 			}
 			l.alerts = append(l.alerts, a)
 			l.stamp()
 		}
-		if a.AbsentMs != 0 || !maps.Equal(a.Annotations, found.Annotations) || !slices.Equal(a.Witnesses, found.Witnesses) {
+		if a.AbsentMs != 0 || !maps.Equal(a.Annotations, found.Annotations) ||
+			!slices.Equal(a.Witnesses, found.Witnesses) {
 			a.AbsentMs, a.Annotations, a.Witnesses = 0, found.Annotations, found.Witnesses
 			l.stamp()
 		}
 		if a.FiredMs == 0 && at-a.ActiveMs >= f.hold.Milliseconds() {
-			a.FiredMs = l.stamp()
+			a.FiredMs = l.eventTime()
 		}
 		open = append(open, a)
 	}
-	for _, a := range absent {
+	for _, key := range slices.Sorted(maps.Keys(absent)) {
+		a := absent[key]
 		if l.miss(a, f, receivers); isOpen(a) {
 			open = append(open, a)
 		}
@@ -108,7 +123,7 @@ func (l *ledger) miss(a *dcpb.AlertingAlert, f finding, receivers []receiver) {
 
 // end notes which receivers have to learn of it. One that is added later does not.
 func (l *ledger) end(a *dcpb.AlertingAlert, receivers []receiver) {
-	a.EndedMs = l.stamp()
+	a.EndedMs = max(l.eventTime(), a.FiredMs+1)
 	told := map[string]dcpb.AlertingAlert_Told{}
 	for _, r := range receivers {
 		told[r.id] = a.Told[r.id]
@@ -200,7 +215,7 @@ func (l *ledger) merge(alerts []*dcpb.AlertingAlert) {
 		l.alerts = slices.DeleteFunc(l.alerts, func(own *dcpb.AlertingAlert) bool {
 			return isOpen(a) && isOpen(own) && sameAlert(own, a) // it is pending
 		})
-		l.alerts, l.changed = append(l.alerts, a), max(l.changed, a.FiredMs, a.EndedMs)
+		l.alerts = append(l.alerts, a)
 		l.stamp()
 	}
 }

@@ -60,7 +60,8 @@ func parseReceivers(text []byte) (receivers []receiver, _ error) {
 			receivers = append(receivers, r)
 		}
 		if len(receivers) > MaxReceivers {
-			return nil, dc.Errorf(dc.TooLarge, "", "", "line %d: it exceeds the limit of %d receivers", i+1, MaxReceivers)
+			return nil, dc.Errorf(dc.TooLarge, "", "", "line %d: it exceeds the limit of %d receivers",
+				i+1, MaxReceivers)
 		}
 	}
 	return receivers, nil

@@ -62,7 +62,7 @@ type rounds struct {
 	users     *semaphore.Weighted
 	files     []*runningFile
 	overLimit []Owner
-	// settled is the first round in which alerts may end. The last answer of the previous evaluator may have been partial.
+	// settled is the first round in which alerts may end. The previous evaluator's answers may have been partial.
 	settled time.Time
 }
 
@@ -185,7 +185,9 @@ type turn struct {
 func (t *turn) principal() dc.Principal {
 	const anyLogin = 1
 	uid := t.owner.UID
-	return dc.Principal{UID: uid, Node: t.s.env.Node, Command: "rules", Via: &dc.Delegation{Subject: uid, Login: anyLogin}}
+	return dc.Principal{
+		UID: uid, Node: t.s.env.Node, Command: "rules", Via: &dc.Delegation{Subject: uid, Login: anyLogin},
+	}
 }
 
 // refusal says why a file may not be evaluated. Asking first keeps each round's refusals out of the audit.
@@ -316,8 +318,8 @@ func (t *turn) alert(f *runningFile, r *runningRule, results []rules.Result) (sa
 			}
 			since := b.Set(model.MetricNameLabel, rules.ForStateSeries).Labels()
 			active := b.Set(model.MetricNameLabel, rules.AlertsSeries).Set("alertstate", state).Labels()
-			samples = append(samples,
-				history.Sample{Labels: active, Value: 1}, history.Sample{Labels: since, Value: float64(a.ActiveMs / 1000)})
+			samples = append(samples, history.Sample{Labels: active, Value: 1},
+				history.Sample{Labels: since, Value: float64(a.ActiveMs / 1000)})
 		}
 	})
 	return samples

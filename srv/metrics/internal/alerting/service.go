@@ -170,7 +170,8 @@ func (s *Service) edit(change func(*ledger)) {
 }
 
 func (s *Service) stateLocked() *dcpb.AlertingState {
-	return proto.CloneOf(&dcpb.AlertingState{ChangedMs: s.ledger.changed, Alerts: s.ledger.alerts, Author: s.ledger.author})
+	l := &s.ledger
+	return proto.CloneOf(&dcpb.AlertingState{ChangedMs: l.changed, Alerts: l.alerts, Author: l.author})
 }
 
 // pause waits for d or for a token. It returns false if ctx has ended.

@@ -342,7 +342,8 @@ func (p *fileParser) validate(text []byte) error {
 		return nil
 	}
 	if e, ok := errors.AsType[*rulefmt.Error](errs[0]); ok {
-		return errorAt(p.lines[e.Group][e.Rule-1], "%s: %s", e.RuleName, hasPosition.ReplaceAllString(e.Err.Error(), ""))
+		problem := hasPosition.ReplaceAllString(e.Err.Error(), "")
+		return errorAt(p.lines[e.Group][e.Rule-1], "%s: %s", e.RuleName, problem)
 	}
 	return yamlError(errs[0], 1)
 }

@@ -46,7 +46,7 @@ var refusals = map[string]string{
 	start + "  - {record: 'a:b', expr: up}\n  query_offset: 1m": "line 6: query_offset is not supported",
 	start + "    labels:\n      a: b\n      __name__: x\n":      `line 8: the label "__name__"`,
 	start + "    annotations:\n      a: '{{ $nosuch }}'\n":      "line 7: a in annotations: ",
-	start + "    annotations:\n      a: '{{ nosuch 1 }}'\n":     `line 7: a in annotations: template: text:1: function "nosuch"`,
+	start + "    annotations:\n      a: '{{ nosuch 1 }}'\n":     `"nosuch" not defined`,
 	start + `    labels: {a: '{{define "x"}}{{end}}'}`:          "line 6: a in labels: the actions define, block and",
 	start + `    labels: {a: '{{template "text"}}'}`:            "line 6: a in labels: the actions define, block and",
 }
@@ -103,20 +103,20 @@ func expanded(t *testing.T, template string) string {
 }
 
 func TestTemplates(t *testing.T) {
-	for template, want := range map[string]string{
-		`plain }} "text"`: `plain }} "text"`,
-		`{{ $labels.node }}{{ $labels.nosuch }} {{ .Value }} {{ $value | humanize }}`:                    "n2:80 1234.5 1.234k",
-		`{{ printf "%.2f" $value }} {{ $value | printf "%5.0f" }} {{ 3 | humanize }}`:                    "1234.50  1234 3",
-		"a \n {{- /* b */ -}} \n c {{ \"{{\" }}":                                                         "ac {{",
-		`{{ if gt $value 2000.0 }}a{{ else if and (gt $value 1.0) true }}b{{ else }}c{{end}}`:            "b",
-		`{{ range $i, $s := query "up" | sortByLabel "node" }}{{ $i }}={{ $s.Value }} {{ end }}`:         "0=0.25 1=1234.5 ",
-		`{{ with query "up" }}{{ . | first | label "node" | stripPort }}{{ end }}`:                       "n2",
-		`{{ (query "up" | first).Labels.node }} {{ (now | toTime).Year }}`:                               "n2:80 1970",
-		`{{ $x := 1 }}{{ range 3 }}{{ $x = . }}{{ if eq . 1 }}{{ break }}{{ end }}{{ end }}{{ $x }}`:     "1",
-		`{{ reReplaceAll "(.*):.*" "$1" $labels.node }} {{ match "^n" $labels.node }}{{ $externalURL }}`: "n2 true",
+	for _, c := range [][2]string{
+		{`plain }} "text"`, `plain }} "text"`},
+		{`{{ $labels.node }}{{ $labels.nosuch }} {{ .Value }} {{ $value | humanize }}`, "n2:80 1234.5 1.234k"},
+		{`{{ printf "%.2f" $value }} {{ $value | printf "%5.0f" }} {{ 3 | humanize }}`, "1234.50  1234 3"},
+		{"a \n {{- /* b */ -}} \n c {{ \"{{\" }}", "ac {{"},
+		{`{{ if gt $value 2000.0 }}a{{ else if and (gt $value 1.0) true }}b{{ else }}c{{end}}`, "b"},
+		{`{{ range $i, $s := query "up" | sortByLabel "node" }}{{ $i }}={{ $s.Value }} {{ end }}`, "0=0.25 1=1234.5 "},
+		{`{{ with query "up" }}{{ . | first | label "node" | stripPort }}{{ end }}`, "n2"},
+		{`{{ (query "up" | first).Labels.node }} {{ (now | toTime).Year }}`, "n2:80 1970"},
+		{`{{ $x := 1 }}{{ range 3 }}{{ $x = . }}{{ if eq . 1 }}{{ break }}{{ end }}{{ end }}{{ $x }}`, "1"},
+		{`{{ reReplaceAll "(.*):.*" "$1" $labels.node }} {{ match "^n" $labels.node }}{{ $externalURL }}`, "n2 true"},
 	} {
-		if got := expanded(t, template); got != want {
-			t.Errorf("%s gives %q, want %q", template, got, want)
+		if got := expanded(t, c[0]); got != c[1] {
+			t.Errorf("%s gives %q, want %q", c[0], got, c[1])
 		}
 	}
 }
@@ -127,6 +127,7 @@ func TestACostlyTemplateEndsWithAnError(t *testing.T) {
 		`{{ range 9999 }}{{ range 9999 }}x{{ end }}{{ end }}`:            "limit of 1024 KiB of work",
 		`{{ $a := "x" }}{{ range 64 }}{{ $a = print $a $a }}{{ end }}`:   "a value exceeds the limit",
 		`{{ $a := "x" }}{{ range 64 }}{{ $a = args $a $a }}{{ end }}`:    "a value exceeds the limit",
+		`{{ match "( ?){999}x" (printf "%999d" 1) }}`:                    "limit of 1024 KiB of work",
 		`{{ printf "%999999d" 1 }}`:                                      "too wide",
 		`{{ printf "%[1]*d" 999999 1 }}`:                                 "too wide",
 		`{{ $a := printf "%999d%999d" 1 1 }}{{ reReplaceAll "" $a $a }}`: "limit of 1024 KiB of work",
@@ -134,6 +135,17 @@ func TestACostlyTemplateEndsWithAnError(t *testing.T) {
 		if got := expanded(t, template); !strings.HasPrefix(got, "<error expanding") || !strings.Contains(got, want) {
 			t.Errorf("%s gives %.200q, want %q", template, got, want)
 		}
+	}
+}
+
+func TestAnnotationsAreUTF8(t *testing.T) {
+	parsed, err := Parse([]byte(start+"    annotations: {a: !!binary /w==}"), anything)
+	if err != nil {
+		t.Fatal(err)
+	}
+	results, err := parsed[0].Evaluate(t.Context(), time.Now(), twoSamples, 2)
+	if err != nil || results[0].Annotations["a"] != "\uFFFD" {
+		t.Errorf("got %v, %v", results, err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"regexp/syntax"
 	"strconv"
 	"strings"
 	"text/template"
@@ -170,11 +171,12 @@ func (b *budget) functions() template.FuncMap {
 			return fmt.Sprintf(format, args...), nil
 		},
 		"match": func(pattern, text string) (bool, error) {
-			re, err := b.compile(pattern, len(text))
+			re, err := b.compile(pattern, len(text)+1, 0)
 			return err == nil && re.MatchString(text), err
 		},
 		"reReplaceAll": func(pattern, replacement, text string) (string, error) {
-			re, err := b.compile(pattern, (len(text)+1)*(len(replacement)+1))
+			n := len(text) + 1 // it can search again from each byte, and insert the replacement there
+			re, err := b.compile(pattern, n*n/stepBytes, n*len(replacement))
 			if err != nil {
 				return "", err
 			}
@@ -183,8 +185,20 @@ func (b *budget) functions() template.FuncMap {
 	}
 }
 
-func (b *budget) compile(pattern string, work int) (*regexp.Regexp, error) {
-	if err := errors.Join(b.spend(work), b.checkPattern(pattern)); err != nil {
+// compile counts a regular expression that will run over so many bytes, and give a result of up to resultBytes.
+func (b *budget) compile(pattern string, bytes, resultBytes int) (*regexp.Regexp, error) {
+	if err := b.checkPattern(pattern); err != nil {
+		return nil, err
+	}
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		return nil, err
+	}
+	program, err := syntax.Compile(parsed.Simplify())
+	if err == nil {
+		err = b.spend(len(program.Inst)*(bytes+1) + resultBytes)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return regexp.Compile(pattern)
@@ -193,7 +207,7 @@ func (b *budget) compile(pattern string, work int) (*regexp.Regexp, error) {
 // expand runs a result of [meter]. As in Prometheus, a failure becomes the text, so that the alert still fires.
 func (r *Rule) expand(ctx context.Context, metered string, of promql.Sample, at time.Time, query Query) string {
 	if !strings.Contains(metered, "{{") {
-		return metered
+		return strings.ToValidUTF8(metered, "\uFFFD")
 	}
 	data := prometheus.AlertTemplateData(of.Metric.Map(), map[string]string{}, "", of)
 	expander := prometheus.NewTemplateExpander(ctx, metered, "__alert_"+r.Alert, data, model.Time(at.UnixMilli()),

@@ -29,7 +29,7 @@ END
 	HOOK=http://127.0.0.1:$(cat port)
 }
 # last PATH NAME [SUBJECT] prints the last status that the hook has heard, and heard waits for one.
-last() { awk -v p="$1" -v n="$2" -v s="${3:--}" '$1 == p && $3 == n && $4 == s { last = $2 } END { print last }' heard; }
+last() { awk -v p="$1" -v n="$2" -v s="${3:--}" '$1 == p && $3 == n && $4 == s { l = $2 } END { print l }' heard; }
 is() { [ "$(last "${@:2}")" = "$1" ]; }
 heard() { eventually is "$@"; }
 # rule NAME EXPRESSION prints a rule file.
