@@ -53,7 +53,7 @@ func (s *Server) newHTTPServer(ctx context.Context) *http.Server {
 		}
 	}
 	return &http.Server{
-		Handler:     http.NewCrossOriginProtection().Handler(mux), // a web page must not act as the anonymous user
+		Handler:     refuseBrowsers(mux),
 		ReadTimeout: dc.EtcdTransferTimeout, WriteTimeout: dc.EtcdTransferTimeout, IdleTimeout: dc.EtcdIdleTimeout,
 		MaxHeaderBytes: dc.MaxEtcdHeaderBytes, ErrorLog: slog.NewLogLogger(s.cfg.Log.Handler(), slog.LevelWarn),
 		BaseContext: func(net.Listener) context.Context { return ctx },
@@ -61,6 +61,18 @@ func (s *Server) newHTTPServer(ctx context.Context) *http.Server {
 			return context.WithValue(ctx, connKey{}, nc.(*conn))
 		},
 	}
+}
+
+// refuseBrowsers keeps web pages from acting as the anonymous user. Browsers send Origin with every POST. No origin is
+// trusted, since DNS rebinding can give a page that of the gateway.
+func refuseBrowsers(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, fromPage := r.Header["Origin"]; fromPage {
+			writeError(w, status.Error(codes.PermissionDenied, "requests from web pages are refused"))
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request, name string, stream bool) {

@@ -257,6 +257,21 @@ func TestGateway(t *testing.T) {
 	}
 }
 
+// After DNS rebinding, a stranger's page has the same origin as the gateway.
+func TestTheGatewayRefusesAllWebPages(t *testing.T) {
+	request := newFront(t).post(t, "/v3/auth/status", http.NoBody).Request.Clone(t.Context())
+	request.Host = "rebound.example"
+	request.Header.Set("Origin", "http://rebound.example")
+	transport := &http.Transport{DisableKeepAlives: true}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if response.Body.Close(); response.StatusCode != http.StatusForbidden {
+		t.Errorf("got %s", response.Status)
+	}
+}
+
 func TestStreamsAnswerEachRequestAndEndWithTheListener(t *testing.T) {
 	f := newFront(t)
 	stream, err := etcdserverpb.NewLeaseClient(f.rpc).LeaseKeepAlive(t.Context())
