@@ -46,13 +46,9 @@ func runWebLogin(env *Env, page string) error {
 	if err != nil {
 		return err
 	}
-	answer, err := askLogin(env, file, []byte("web\n"))
+	link, err := askLoginJSON[account.WebLink](env, file, []byte("web\n"))
 	if err != nil {
 		return err
-	}
-	var link account.WebLink
-	if err := json.Unmarshal(answer, &link); err != nil {
-		return fmt.Errorf("the answer of /dc/auth/login: %w", err)
 	}
 	if page != "" {
 		link.URL = link.At(page)

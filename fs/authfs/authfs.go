@@ -34,6 +34,12 @@ type Cache interface {
 	Refresh(context.Context) error
 }
 
+// DeviceFlows logs local users in at the OpenID Connect provider.
+type DeviceFlows interface {
+	BeginDeviceFlow(ctx context.Context, localUID uint32) (account.DeviceFlow, error)
+	PollDeviceFlow(context.Context, account.DevicePoll) (account.DeviceAnswer, error)
+}
+
 // Config is what the tree needs.
 type Config struct {
 	Service Service
@@ -54,6 +60,9 @@ type Config struct {
 	// Stat finds the files on a path below /dc, for `check`.
 	Stat StatFunc
 
+	// Provider gives the OpenID Connect provider, as this node knows it. Nil means that there is none.
+	Provider    func() account.Provider
+	DeviceFlows DeviceFlows
 	// WebLink makes a link that signs the caller in on the web page.
 	WebLink func(context.Context) (account.WebLink, error)
 
@@ -68,8 +77,12 @@ type tree struct{ Config }
 
 // New makes /dc/auth.
 func New(cfg Config) synth.Dir {
+	if cfg.Provider == nil {
+		cfg.Provider = func() account.Provider { return account.Provider{} }
+	}
 	t := &tree{cfg}
 	children := []synth.Named{
+		{Name: "authorities", Node: t.document("authorities", account.MaxKeysBytes)},
 		{Name: "check", Node: t.checkFile()},
 		{Name: "ctl", Node: t.ctlFile()},
 		{Name: "groups", Node: groupsDir{t}},
@@ -172,13 +185,18 @@ func (t *tree) ctlFile() synth.File {
 	return synth.Ctl("auth/ctl", synth.CtlSpec{
 		Commands: []synth.Command{
 			t.command("ctl", "mode", "open|enforce"),
+			t.command("ctl", "oidc", "ISSUER CLIENT|off"),
 			{Name: "logout", Usage: "USER [NODE]", Do: t.logoutUser},
 		},
 		Settings: func(context.Context) ([]byte, error) {
+			text := []byte("mode open\n")
 			if t.Cache.Rules().Enforce() {
-				return []byte("mode enforce\n"), nil
+				text = []byte("mode enforce\n")
 			}
-			return []byte("mode open\n"), nil
+			if p := t.Provider(); p.Issuer != "" {
+				text = fmt.Appendln(text, "oidc", p.Issuer, p.Client)
+			}
+			return text, nil
 		},
 	})
 }
@@ -231,7 +249,7 @@ func sessionLine(s account.Session) []byte {
 	return append(line, '\n')
 }
 
-func jsonLine[T account.Session | account.WebLink](s T) []byte {
+func jsonLine[T account.Session | account.WebLink | account.DeviceFlow | account.DeviceAnswer](s T) []byte {
 	line, _ := json.Marshal(s) // its time has come from JSON or from the cluster's clock
 	return append(line, '\n')
 }

@@ -3,6 +3,7 @@ package authfs
 import (
 	"bytes"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 const loginUsage = `# dcctl login and dcctl logout use this file. Write one request, and read the answer:
 #   statement USER [for=8h] [only=PATH[:ro]]...   answers the line to be signed
 #   that line, and its signature by "ssh-keygen -Y sign -n dc-login"   logs in, and answers the session
+#   oidc     begins a login at the provider, and answers where to go and a device code
+#   oidc DEVICE-CODE [user=USER] [for=8h] [only=PATH[:ro]]...   answers the session once the user has agreed there
 #   web      answers a link that signs you in on the web page
 #   logout
 `
@@ -25,6 +28,9 @@ func (t *tree) loginFile() synth.File {
 		Usage: loginUsage, Max: dc.MaxCtlBytes, AsOpener: true,
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			answer, err := t.answerLogin(ctx, request)
+			if err != nil {
+				answer = nil
+			}
 			return synth.Bytes(answer), dc.Wrap(err, "login", "")
 		},
 	})
@@ -60,14 +66,16 @@ func (t *tree) answerLogin(ctx context.Context, request []byte) ([]byte, error) 
 			return nil, err
 		}
 		link, err := t.WebLink(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return jsonLine(link), nil
+		return jsonLine(link), err
+	case len(words) == 1 && words[0] == "oidc":
+		flow, err := t.DeviceFlows.BeginDeviceFlow(ctx, localUID(p))
+		return jsonLine(flow), err
+	case len(words) >= 2 && words[0] == "oidc":
+		return t.pollDeviceFlow(ctx, account.DevicePoll{DeviceCode: words[1], LocalUID: localUID(p)}, words[2:])
 	case len(words) >= 2 && words[0] == "statement":
 		return t.statement(localUID(p), words[1], words[2:])
 	}
-	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, `web` or `logout`")
+	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, `oidc`, `web` or `logout`")
 }
 
 func (t *tree) statement(uid uint32, user string, options []string) (_ []byte, err error) {
@@ -77,24 +85,50 @@ func (t *tree) statement(uid uint32, user string, options []string) (_ []byte, e
 	s := account.Statement{
 		Cluster: t.Cluster, Node: t.Node, LocalUID: uid, User: user, Issued: t.Now().UTC().Truncate(time.Millisecond),
 	}
-	life := account.DefaultLogin
+	life, only, err := t.loginOptions(options)
+	if err != nil {
+		return nil, err
+	}
+	s.Expires, s.Only = s.Issued.Add(life), only
+	_, err = account.ParseStatement(s.Encode())
+	return s.Encode(), err
+}
+
+func (t *tree) loginOptions(options []string) (life time.Duration, only []string, err error) {
+	life = account.DefaultLogin
 	for _, option := range options {
 		switch name, value, _ := strings.Cut(option, "="); name {
 		case "for":
 			life, err = account.ParseLife(value)
 		case "only":
 			_, err = account.ParseGrant(value, t.Trees())
-			s.Only = append(s.Only, value)
+			only = append(only, value)
 		default:
 			err = dc.Errorf(dc.Invalid, "", "", "expected for=TIME or only=PATH, not %.80q", option)
 		}
 		if err != nil {
-			return nil, err
+			return 0, nil, err
 		}
 	}
-	s.Expires = s.Issued.Add(life)
-	_, err = account.ParseStatement(s.Encode())
-	return s.Encode(), err
+	return life, only, nil
+}
+
+func (t *tree) pollDeviceFlow(ctx context.Context, poll account.DevicePoll, options []string) (_ []byte, err error) {
+	options = slices.DeleteFunc(options, func(option string) bool {
+		user, ok := strings.CutPrefix(option, "user=")
+		if ok {
+			poll.User = user
+		}
+		return ok
+	})
+	if poll.Life, poll.Only, err = t.loginOptions(options); err != nil {
+		return nil, err
+	}
+	answer, err := t.DeviceFlows.PollDeviceFlow(ctx, poll)
+	if err == nil && answer.Session != nil {
+		answer.Session.Node, err = t.NodeName, t.Cache.Refresh(ctx)
+	}
+	return jsonLine(answer), err
 }
 
 func (t *tree) login(ctx context.Context, uid uint32, request []byte) ([]byte, error) {
@@ -109,8 +143,7 @@ func (t *tree) login(ctx context.Context, uid uint32, request []byte) ([]byte, e
 	if err := t.Service.Login(ctx, request[:end], request[end:]); err != nil {
 		return nil, err
 	}
-	session := account.Session{
-		User: s.User, Node: t.NodeName, LocalUID: uid, Expires: s.Expires.UTC().Truncate(time.Second), Only: s.Only,
-	}
+	expires := s.End(account.CertificateOf(request[end:])).UTC().Truncate(time.Second)
+	session := account.Session{User: s.User, Node: t.NodeName, LocalUID: uid, Expires: expires, Only: s.Only}
 	return jsonLine(session), t.Cache.Refresh(ctx)
 }

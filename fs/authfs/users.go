@@ -79,11 +79,15 @@ func (t *tree) userDir(name string) synth.Dir {
 			t.command(path+"/ctl", "gid", "N"),
 			t.command(path+"/ctl", "gids", "[N ...]"),
 			t.command(path+"/ctl", "max-priority", "N|default"),
+			t.command(path+"/ctl", "oidc", "SUBJECT|off"),
 			t.command(path+"/ctl", "disable", ""),
 			t.command(path+"/ctl", "enable", ""),
 		},
 		Settings: func(ctx context.Context) ([]byte, error) {
 			u, err := user(ctx)
+			if u.Subject != "" && u.Issuer == t.Provider().Issuer { // written back, another's would get this issuer
+				return fmt.Appendln(settings(u), "oidc", u.Subject), err
+			}
 			return settings(u), err
 		},
 	})
@@ -115,6 +119,10 @@ func status(u account.User) []synth.Pair {
 	}
 	if u.MaxPriority != nil {
 		pairs = append(pairs, synth.Pair{Key: "max-priority", Value: *u.MaxPriority})
+	}
+	if u.Subject != "" {
+		pairs = append(pairs, synth.Pair{Key: "oidc-issuer", Value: u.Issuer})
+		pairs = append(pairs, synth.Pair{Key: "oidc-subject", Value: u.Subject})
 	}
 	return pairs
 }

@@ -59,7 +59,7 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if err != nil {
 		return err
 	}
-	if s.cfg.Format013.Check() == nil {
+	if st.format013 = s.cfg.Format013.Check(); st.format013 == nil {
 		st.trackWithdrawals(l.replica.Clock())
 	}
 	if strings.HasPrefix(req.Path, account.ProtocolsDir) {

@@ -43,7 +43,13 @@ func (st *state) apply(req *dcpb.AuthChangeRequest, by dc.Principal, trees []str
 		return st.removeGroup(rest)
 	case req.Make || req.Remove:
 	case req.Path == "ctl":
-		return st.setMode(strict.Fields(string(text)))
+		words := strict.Fields(string(text))
+		if len(words) > 0 && words[0] == "oidc" {
+			return st.setProvider(words[1:])
+		}
+		return st.setMode(words)
+	case req.Path == "authorities":
+		return st.setAuthorities(joined(st.auth.Authorities, text, req.Append))
 	case req.Path == "policy":
 		st.auth.Policy = joined(st.auth.Policy, text, req.Append)
 		_, err := policy.Parse(st.auth.Policy, st.names(trees))
@@ -141,6 +147,15 @@ func (st *state) setKeys(name, text string) error {
 	return err
 }
 
+func (st *state) setAuthorities(text string) error {
+	if st.format013 != nil {
+		return st.format013
+	}
+	keys, err := account.ParseKeys([]byte(text))
+	st.auth.Authorities, st.auth.HadAuthorities = text, st.auth.HadAuthorities || len(keys) > 0
+	return err
+}
+
 // control runs one command of a user's ctl file.
 func (st *state) control(name string, words []string) error {
 	u, err := st.edit(name)
@@ -170,6 +185,8 @@ func (st *state) control(name string, words []string) error {
 	case verb == "max-priority" && len(args) == 1:
 		u.MaxPriority, err = parseMaxPriority(args[0])
 		return err
+	case verb == "oidc" && len(args) == 1:
+		return st.setIdentity(u, args[0])
 	default:
 		return invalid("unknown command, or wrong number of arguments")
 	}

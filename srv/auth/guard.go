@@ -17,6 +17,9 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Auth_Read_FullMethodName:     {Class: guard.User},
 		dcpb.Auth_WebLink_FullMethodName:  {Class: guard.User},
 
+		dcpb.Auth_BeginOIDC_FullMethodName:  {Class: guard.Node},
+		dcpb.Auth_FinishOIDC_FullMethodName: {Class: guard.Node, Check: checkFinishOIDC},
+
 		dcpb.Auth_ListSecrets_FullMethodName: {Class: guard.User},
 		dcpb.Auth_Secrets_FullMethodName:     {Class: guard.Node, Check: checkSecrets},
 		dcpb.Auth_SignJob_FullMethodName:     {Class: guard.Node},
@@ -26,6 +29,13 @@ func (s *Service) Guard() guard.Table {
 func checkLogout(_ context.Context, c *guard.Call) error {
 	if req, _ := c.Request.(*dcpb.AuthLogoutRequest); c.Worker && (req == nil || req.LocalUid == nil) {
 		return denied("a worker ends only its own logins; end others on a member")
+	}
+	return nil
+}
+
+func checkFinishOIDC(_ context.Context, c *guard.Call) error {
+	if req, _ := c.Request.(*dcpb.AuthFinishOIDCRequest); c.Worker && len(req.GetWebHash()) > 0 {
+		return denied("a worker has no web sessions")
 	}
 	return nil
 }

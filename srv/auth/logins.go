@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -12,7 +11,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
-	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -24,7 +22,7 @@ import (
 const maxStatementBytes = 16 * dc.KiB
 
 // Login records a signed statement, which the node that it names has sent.
-func (s *Service) Login(ctx context.Context, req *dcpb.AuthLoginRequest) (login *dcpb.AuthLogin, err error) {
+func (s *Service) Login(ctx context.Context, req *dcpb.AuthLoginRequest) (*dcpb.AuthLogin, error) {
 	l, err := s.leading("login")
 	if err != nil {
 		return nil, err
@@ -39,105 +37,88 @@ func (s *Service) Login(ctx context.Context, req *dcpb.AuthLoginRequest) (login 
 	if err != nil {
 		return nil, err
 	}
-	who := dc.Principal{Node: rpc.Principal(req.Header).Node, UID: st.LocalUID, Via: &dc.Delegation{Anonymous: true}}
-	record, key, err := s.verify(ctx, l, who.Node, st, req)
+	record := &command.MetaLogin{
+		Node: uint64(rpc.Principal(req.Header).Node), LocalUid: st.LocalUID, User: st.User,
+		IssuedMs: st.Issued.UnixMilli(), Only: st.Only,
+	}
+	proof, err := s.verify(ctx, l, st, req, record)
+	return s.storeLogin(ctx, l, req.Header, record, proof, err)
+}
+
+// storeLogin stores the record of a local uid, unless there is a refusal already. It audits the outcome.
+func (s *Service) storeLogin(
+	ctx context.Context, l *leader, h *dcpb.Header, record *command.MetaLogin, proof string, err error,
+) (login *dcpb.AuthLogin, _ error) {
+	who := dc.Principal{Node: dc.NodeID(record.Node), UID: record.LocalUid, Via: &dc.Delegation{Anonymous: true}}
+	act := strings.TrimSpace("login " + record.User)
 	if err == nil {
-		c := &command.MetaCommand{Op: &command.MetaCommand_Login{Login: record}}
-		err = l.propose(ctx, rpc.RequestID(req.Header), c)
+		err = l.propose(ctx, rpc.RequestID(h), &command.MetaCommand{Op: &command.MetaCommand_Login{Login: record}})
 	}
 	if err == nil {
 		err = l.replica.Local(func(r storage.Reader) (err error) {
-			stored, _ := meta.Login(r, who.Node, st.LocalUID)
+			stored, _ := meta.Login(r, who.Node, record.LocalUid)
 			login, err = resolve(r, stored, l.replica.Clock())
 			return err
 		})
 	}
 	if err != nil {
-		s.audit(who, "login "+st.User, "", err)
+		s.audit(who, act, "", err)
 		return nil, err
 	}
 	who.Via = rpc.PrincipalFrom(login.Principal).Via
-	result := fmt.Sprintf("ok until %s with key %s", st.Expires.UTC().Format(time.RFC3339), ssh.FingerprintSHA256(key))
-	if len(st.Only) > 0 {
-		result += ", only " + strings.Join(st.Only, " ")
+	result := loginResult(login, proof)
+	if len(record.Only) > 0 {
+		result += ", only " + strings.Join(record.Only, " ")
 	}
-	s.cfg.Audit(dc.AuditEvent{Who: who, Act: "login " + st.User, Result: result})
+	s.cfg.Audit(dc.AuditEvent{Who: who, Act: act, Result: result})
 	return login, nil
 }
 
-// verify returns the record of a statement that is fresh, signed by its user, and from the node that it names.
+func loginResult(login *dcpb.AuthLogin, proof string) string {
+	return fmt.Sprintf("ok until %s with %s", time.UnixMilli(login.ExpiresMs).UTC().Format(time.RFC3339), proof)
+}
+
+// verify completes the record of a statement that is fresh, signed by its user, and from the node that it names. It
+// describes the key or the certificate.
 func (s *Service) verify(
-	ctx context.Context, l *leader, from dc.NodeID, st account.Statement, req *dcpb.AuthLoginRequest,
-) (record *command.MetaLogin, key ssh.PublicKey, _ error) {
-	now := l.replica.Clock()
+	ctx context.Context, l *leader, st account.Statement, req *dcpb.AuthLoginRequest, record *command.MetaLogin,
+) (proof string, _ error) {
+	now, from := l.replica.Clock(), dc.NodeID(record.Node)
 	switch {
 	case st.Cluster != s.cfg.Cluster || st.Node != from:
-		return nil, nil, denied("the statement is for another cluster or another node than %s", from)
+		return "", denied("the statement is for another cluster or another node than %s", from)
 	case time.UnixMilli(now).Sub(st.Issued).Abs() > meta.StatementLife:
-		return nil, nil, denied("the statement was not issued within %s of the cluster's time; log in again",
+		return "", denied("the statement was not issued within %s of the cluster's time; log in again",
 			meta.StatementLife)
 	}
-	err := l.view(ctx, func(r storage.Reader) (err error) {
+	cert := account.CertificateOf(req.Signature)
+	err := l.view(ctx, func(r storage.Reader) error {
+		present := newResolver(r, now)
 		u, _ := meta.User(r, st.User)
 		keys, _ := account.ParseKeys(u.Keys)
-		if key, err = account.Verify(keys, req.Statement, req.Signature); err != nil {
+		if cert != nil {
+			if err := account.CheckCertificate(cert, present.authorities(), st.User, time.UnixMilli(now)); err != nil {
+				return err
+			}
+			keys, record.AuthorityHash = []ssh.PublicKey{cert}, account.KeyHash(cert.SignatureKey)
+		}
+		key, err := account.Verify(keys, req.Statement, req.Signature)
+		if err != nil {
 			return err
 		}
-		record = &command.MetaLogin{
-			Node: uint64(from), LocalUid: st.LocalUID, User: st.User, KeyHash: account.KeyHash(key),
-			IssuedMs: st.Issued.UnixMilli(), ExpiresMs: st.Expires.UnixMilli(), Only: st.Only,
-		}
-		_, err = resolve(r, record, now)
+		record.KeyHash, record.ExpiresMs, proof = account.KeyHash(key), st.End(cert).UnixMilli(), describeKey(key)
+		_, err = present.login(record)
 		return err
 	})
-	return record, key, err
+	return proof, err
 }
 
-// resolve gives the principal that a record stands for now, or says why it stands for none.
-func resolve(r storage.Reader, l *command.MetaLogin, now int64) (*dcpb.AuthLogin, error) {
-	if l.Ended || l.ExpiresMs <= now {
-		return nil, denied("the login has ended")
+func describeKey(key ssh.PublicKey) string {
+	if cert, ok := key.(*ssh.Certificate); ok {
+		return fmt.Sprintf("certificate %.80q, serial %d, of key %s by authority %s",
+			cert.KeyId, cert.Serial, ssh.FingerprintSHA256(cert.Key), ssh.FingerprintSHA256(cert.SignatureKey))
 	}
-	if l.Web != nil {
-		return resolveWeb(r, l, now)
-	}
-	return resolveUser(r, l)
-}
-
-// resolveUser is resolve for a record that has its own proof of the user.
-func resolveUser(r storage.Reader, l *command.MetaLogin) (*dcpb.AuthLogin, error) {
-	u, _ := meta.User(r, l.User)
-	keys, _ := account.ParseKeys(u.Keys)
-	node, _ := meta.Node(r, dc.NodeID(l.Node))
-	switch {
-	case node.State != command.MetaNode_STATE_ACTIVE:
-		return nil, denied("the node has been removed")
-	case !slices.ContainsFunc(keys, func(k ssh.PublicKey) bool { return bytes.Equal(account.KeyHash(k), l.KeyHash) }):
-		return nil, denied("the user or the key has been removed")
-	case u.Disabled:
-		return nil, denied("user %s is disabled", u.Name)
-	case l.LocalUid != 0 && l.LocalUid != u.GetUid():
-		return nil, denied("user %s has uid %d, and only that uid and root can log in as it, not uid %d; "+
-			"an administrator can write `uid %[3]d` to /dc/auth/users/%[1]s/ctl", u.Name, u.GetUid(), l.LocalUid)
-	}
-	admins, _ := meta.UserGroup(r, policy.AdminGroup)
-	admin := slices.Contains(admins.Members, u.Name)
-	via := &dc.Delegation{
-		User: u.Name, Subject: u.GetUid(), Login: l.Id, Admin: admin && !node.Worker, Narrowed: len(l.Only) > 0,
-	}
-	for _, only := range l.Only {
-		grant, err := account.ParseGrant(only, nil)
-		if err != nil {
-			return nil, err
-		}
-		via.Only = append(via.Only, grant)
-	}
-	p := dc.Principal{Node: dc.NodeID(l.Node), Via: via}
-	if l.LocalUid != 0 || !admin {
-		p.UID, p.GID, p.Groups = u.GetUid(), gidOf(u), u.Gids
-		via.Unchecked = p.UID != l.LocalUid
-	}
-	return &dcpb.AuthLogin{LocalUid: l.LocalUid, ExpiresMs: l.ExpiresMs, Principal: rpc.PrincipalHeader(p)}, nil
+	return "key " + ssh.FingerprintSHA256(key)
 }
 
 // Standing gives the logins that hold on some nodes.
@@ -156,9 +137,10 @@ func (s *Service) Standing(ctx context.Context, req *dcpb.AuthStandingRequest) (
 	}
 	err = l.view(ctx, func(r storage.Reader) error {
 		reply.Logins = nil
+		present := newResolver(r, l.replica.Clock())
 		for node := range reply.Versions {
 			for _, record := range slices.Collect(meta.Logins(r, dc.NodeID(node))) {
-				if login, err := resolve(r, record, l.replica.Clock()); err == nil && !record.Web.GetLink() {
+				if login, err := present.login(record); err == nil && !record.Web.GetLink() {
 					reply.Logins = append(reply.Logins, login)
 				}
 			}
@@ -242,15 +224,18 @@ func voidLogins(r storage.Reader, path string, now int64) []*command.MetaLogin {
 		user, _, _ := strings.Cut(rest, "/")
 		concerned = func(l *command.MetaLogin) bool { return l.User == user }
 	case "ctl":
-		concerned = func(l *command.MetaLogin) bool { return l.Web.GetBelieved() }
+		concerned = func(l *command.MetaLogin) bool { return l.Web.GetBelieved() || l.Identity != nil }
+	case "authorities":
+		concerned = func(l *command.MetaLogin) bool { return len(l.AuthorityHash) > 0 }
 	default:
 		return nil
 	}
+	present := newResolver(r, now)
 	return slices.DeleteFunc(liveLogins(r, 0, now), func(l *command.MetaLogin) bool {
 		if !concerned(l) {
 			return true
 		}
-		_, err := resolve(r, l, now)
+		_, err := present.login(l)
 		return err == nil
 	})
 }
@@ -272,8 +257,9 @@ func (l *leader) endLogins(ctx context.Context, records []*command.MetaLogin) er
 
 // sessions lists the logins that hold: all, or those of the user with a uid.
 func sessions(r storage.Reader, now int64, all bool, uid uint32) (list []account.Session) {
+	present := newResolver(r, now)
 	for _, l := range slices.Collect(meta.Logins(r, 0)) {
-		login, err := resolve(r, l, now)
+		login, err := present.login(l)
 		if err == nil && !l.Web.GetLink() && (all || login.Principal.Via.Subject == uid) {
 			node, _ := meta.Node(r, dc.NodeID(l.Node))
 			list = append(list, account.Session{

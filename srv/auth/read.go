@@ -39,6 +39,8 @@ func (s *Service) Read(ctx context.Context, req *dcpb.AuthReadRequest) (*dcpb.Au
 			reply.Names = list(r, req)
 		case req.Path == "policy":
 			reply.Text = []byte(meta.Auth(r).Policy)
+		case req.Path == "authorities":
+			reply.Text = []byte(meta.Auth(r).Authorities)
 		case req.Path == "sessions":
 			all := authorize(r, p, dc.VerbAdmin, req.Path) == nil
 			reply.Text, err = json.Marshal(sessions(r, l.replica.Clock(), all, policy.Subject(p)))
@@ -104,7 +106,7 @@ func describeUser(r storage.Reader, u *command.MetaUser) account.User {
 	keys, _ := account.ParseKeys(u.Keys) // they were validated when they were stored
 	user := account.User{
 		Name: u.Name, UID: u.GetUid(), GID: gidOf(u), GIDs: u.Gids, Keys: len(keys), Disabled: u.Disabled,
-		MaxPriority: u.MaxPriority, ID: u.Id,
+		MaxPriority: u.MaxPriority, ID: u.Id, Issuer: u.Identity.GetIssuer(), Subject: u.Identity.GetSubject(),
 	}
 	for g := range meta.UserGroups(r, "") {
 		if slices.Contains(g.Members, u.Name) {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/auth/cache"
+	"missingos/srv/auth/internal/provider"
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
@@ -32,7 +33,7 @@ type Config struct {
 	Format013 dc.Gate
 	Audit     func(dc.AuditEvent)
 	Standing  guard.Standing
-	// Now is the time that goes into the certificates of jobs.
+	// Now is the time that goes into the certificates of jobs, and by which ID tokens expire.
 	Now func() time.Time
 	// Trees lists the directories below /dc, which the paths of a policy must begin with.
 	Trees func() []string
@@ -43,7 +44,8 @@ type Config struct {
 // Service serves /dc/auth while this node leads the meta group.
 type Service struct {
 	dcpb.UnimplementedAuthServer
-	cfg Config
+	cfg      Config
+	provider *provider.Client
 
 	mu     sync.Mutex
 	leader *leader              // nil unless this node leads
@@ -78,7 +80,7 @@ func New(cfg Config) *Service {
 	if cfg.Placed == nil {
 		cfg.Placed = func(context.Context, ...dc.NodeID) ([]*work.Placed, error) { return nil, nil }
 	}
-	return &Service{cfg: cfg, logins: map[dc.NodeID]uint64{}}
+	return &Service{cfg: cfg, provider: provider.New(cfg.Now), logins: map[dc.NodeID]uint64{}}
 }
 
 // Attach adds the service to the kind of the meta group.

@@ -26,6 +26,8 @@ type state struct {
 	groups map[string][]string
 	change *command.MetaChangeAuth
 	before *baseline // nil until the gate of 0.13 is open
+
+	format013 error // not nil while that gate is closed
 }
 
 func newState(a *command.MetaAuth) *state {
@@ -120,6 +122,7 @@ func (st *state) compile(now int64) error {
 		}
 	}
 	m := &dcpb.AuthRules{Version: old.Version, Enforce: st.auth.Enforce}
+	m.OidcIssuer, m.OidcClient = st.auth.OidcIssuer, st.auth.OidcClient
 	for _, r := range append(rules, policy.AdminRule(admins)) {
 		rule := &dcpb.AuthRule{
 			Line: uint32(r.Line), Text: r.Text, Deny: r.Deny, All: r.All, Uids: r.UIDs, Job: r.Job, Path: r.Path,

@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"fmt"
 	"slices"
 	"strconv"
-	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -80,10 +78,8 @@ func (s *Service) auditWebLogin(node dc.NodeID, login *dcpb.AuthLogin, proof str
 		s.audit(dc.Principal{Node: node, UID: dc.WebNobody, Via: &dc.Delegation{Web: true}}, "login", "", err)
 		return
 	}
-	who, until := rpc.PrincipalFrom(login.Principal), time.UnixMilli(login.ExpiresMs).UTC().Format(time.RFC3339)
-	s.cfg.Audit(dc.AuditEvent{
-		Who: who, Act: "login " + who.Via.User, Result: fmt.Sprintf("ok until %s with %s", until, proof),
-	})
+	who := rpc.PrincipalFrom(login.Principal)
+	s.cfg.Audit(dc.AuditEvent{Who: who, Act: "login " + who.Via.User, Result: loginResult(login, proof)})
 }
 
 // storeWeb stores the session or link that draft makes, under a hash on the calling node. It may be repeated.
@@ -145,45 +141,4 @@ func surplusSessions(r storage.Reader, next *command.MetaLogin, now int64) []*co
 // policyName is the user of a record as the policy would name it: by its uid if it has no name.
 func policyName(l *command.MetaLogin) string {
 	return cmp.Or(l.User, strconv.FormatUint(uint64(l.LocalUid), 10))
-}
-
-// resolveWeb is resolve for a web session or a link. It has the rights of whoever has made the link, as they are now.
-func resolveWeb(r storage.Reader, l *command.MetaLogin, now int64) (login *dcpb.AuthLogin, err error) {
-	origin, _ := meta.Node(r, dc.NodeID(l.Web.Origin))
-	here, _ := meta.Node(r, dc.NodeID(l.Node))
-	parent, _ := meta.Login(r, dc.NodeID(l.Web.Origin), l.LocalUid)
-	switch {
-	case origin.State != command.MetaNode_STATE_ACTIVE || here.State != command.MetaNode_STATE_ACTIVE:
-		err = denied("the node has been removed")
-	case l.Web.Believed:
-		login, err = resolveBelieved(r, l)
-	case parent.Id != l.Web.Parent:
-		err = denied("the login that has made the link has ended")
-	default:
-		login, err = resolve(r, parent, now)
-	}
-	if err != nil {
-		return nil, err
-	}
-	p := rpc.PrincipalFrom(login.Principal)
-	p.Node, p.Command = dc.NodeID(l.Node), "web"
-	p.Via.Login, p.Via.Web, p.Via.Unchecked = l.Id, true, true
-	p.Via.Worker = origin.Worker // or root there could get a member's rights from the logins on it
-	return &dcpb.AuthLogin{
-		LocalUid: l.LocalUid, ExpiresMs: l.ExpiresMs, Principal: rpc.PrincipalHeader(p), WebHash: l.Web.Hash,
-	}, nil
-}
-
-func resolveBelieved(r storage.Reader, l *command.MetaLogin) (*dcpb.AuthLogin, error) {
-	switch u, exists := meta.User(r, l.User); {
-	case meta.Auth(r).Enforce:
-		return nil, denied("the link was made without a login, and the mode is enforce")
-	case l.User != "" && (!exists || u.GetUid() != l.LocalUid):
-		return nil, denied("user %s has been removed, or has another uid", l.User)
-	case u.Disabled:
-		return nil, denied("user %s is disabled", l.User)
-	}
-	via := &dc.Delegation{User: policyName(l), Subject: l.LocalUid, Admin: l.LocalUid == 0}
-	p := dc.Principal{UID: l.LocalUid, GID: l.Web.Gid, Groups: l.Web.Gids, Via: via}
-	return &dcpb.AuthLogin{Principal: rpc.PrincipalHeader(p)}, nil
 }

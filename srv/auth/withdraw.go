@@ -73,8 +73,8 @@ func (st *state) losses(old, next *dcpb.AuthRules, serial uint64) (lost []*dcpb.
 			lost = append(lost, &dcpb.AuthWithdrawal{Serial: serial, Uid: uid, Right: uint32(right), Gid: gid})
 		}
 		switch {
-		case is != nil && was.NeverHadKeys && !was.Disabled: // it is being set up, and no job has its rights
-			continue
+		case is != nil && was.NeverHadKeys && !was.Disabled && !st.auth.HadAuthorities:
+			continue // it is being set up, and no job has its rights
 		case is == nil || is.GetUid() != uid:
 			lose(policy.RightUID, 0)
 			lost[len(lost)-1].Disabled = was.Disabled && uid != 0

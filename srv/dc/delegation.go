@@ -13,6 +13,7 @@ const (
 	MaxGrants        = 64 // paths of one login's --only
 	MaxJobDepth      = 8  // jobs above a job that was submitted by a job
 	MaxLogin         = 30 * 24 * time.Hour
+	MaxOIDCLogin     = 24 * time.Hour // the provider is not asked again during a login
 	MaxSecrets       = 1000
 	MaxSecretBytes   = 64 * KiB
 	MaxJobSecrets    = 16

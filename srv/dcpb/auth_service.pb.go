@@ -9,12 +9,11 @@
 package dcpb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -75,7 +74,9 @@ type AuthRules struct {
 	Rules         []*AuthRule            `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	Limits        []*AuthLimit           `protobuf:"bytes,4,rep,name=limits,proto3" json:"limits,omitempty"`
 	Withdrawals   []*AuthWithdrawal      `protobuf:"bytes,5,rep,name=withdrawals,proto3" json:"withdrawals,omitempty"` // the oldest first; behind the gate of 0.13
-	Protocols     []*AuthProtocol        `protobuf:"bytes,6,rep,name=protocols,proto3" json:"protocols,omitempty"`     // behind the gate of 0.13
+	Protocols     []*AuthProtocol        `protobuf:"bytes,6,rep,name=protocols,proto3" json:"protocols,omitempty"`     // behind the gate of 0.13, like the rest
+	OidcIssuer    string                 `protobuf:"bytes,7,opt,name=oidc_issuer,json=oidcIssuer,proto3" json:"oidc_issuer,omitempty"`
+	OidcClient    string                 `protobuf:"bytes,8,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,6 +151,20 @@ func (x *AuthRules) GetProtocols() []*AuthProtocol {
 		return x.Protocols
 	}
 	return nil
+}
+
+func (x *AuthRules) GetOidcIssuer() string {
+	if x != nil {
+		return x.OidcIssuer
+	}
+	return ""
+}
+
+func (x *AuthRules) GetOidcClient() string {
+	if x != nil {
+		return x.OidcClient
+	}
+	return ""
 }
 
 // AuthProtocol tells the nodes when to fetch the settings of a foreign protocol.
@@ -1760,20 +1775,330 @@ func (x *AuthWebLoginRequest) GetHash() []byte {
 	return nil
 }
 
+type AuthBeginOIDCRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LocalUid      uint32                 `protobuf:"varint,2,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
+	RedirectUrl   string                 `protobuf:"bytes,3,opt,name=redirect_url,json=redirectUrl,proto3" json:"redirect_url,omitempty"` // set for the code flow of the web page; otherwise it is the device flow
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthBeginOIDCRequest) Reset() {
+	*x = AuthBeginOIDCRequest{}
+	mi := &file_auth_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthBeginOIDCRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthBeginOIDCRequest) ProtoMessage() {}
+
+func (x *AuthBeginOIDCRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthBeginOIDCRequest.ProtoReflect.Descriptor instead.
+func (*AuthBeginOIDCRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *AuthBeginOIDCRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthBeginOIDCRequest) GetLocalUid() uint32 {
+	if x != nil {
+		return x.LocalUid
+	}
+	return 0
+}
+
+func (x *AuthBeginOIDCRequest) GetRedirectUrl() string {
+	if x != nil {
+		return x.RedirectUrl
+	}
+	return ""
+}
+
+type AuthOIDCFlow struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`                           // where the user goes
+	Secret        string                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`                     // the encrypted device code, or the verifier of PKCE
+	State         string                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`                       // of the code flow
+	UserCode      string                 `protobuf:"bytes,4,opt,name=user_code,json=userCode,proto3" json:"user_code,omitempty"` // of the device flow, like the rest
+	IntervalS     uint32                 `protobuf:"varint,5,opt,name=interval_s,json=intervalS,proto3" json:"interval_s,omitempty"`
+	ExpiresInS    uint32                 `protobuf:"varint,6,opt,name=expires_in_s,json=expiresInS,proto3" json:"expires_in_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthOIDCFlow) Reset() {
+	*x = AuthOIDCFlow{}
+	mi := &file_auth_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthOIDCFlow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthOIDCFlow) ProtoMessage() {}
+
+func (x *AuthOIDCFlow) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthOIDCFlow.ProtoReflect.Descriptor instead.
+func (*AuthOIDCFlow) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *AuthOIDCFlow) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *AuthOIDCFlow) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *AuthOIDCFlow) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *AuthOIDCFlow) GetUserCode() string {
+	if x != nil {
+		return x.UserCode
+	}
+	return ""
+}
+
+func (x *AuthOIDCFlow) GetIntervalS() uint32 {
+	if x != nil {
+		return x.IntervalS
+	}
+	return 0
+}
+
+func (x *AuthOIDCFlow) GetExpiresInS() uint32 {
+	if x != nil {
+		return x.ExpiresInS
+	}
+	return 0
+}
+
+type AuthFinishOIDCRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Secret string                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
+	// These are for the device flow.
+	LocalUid uint32   `protobuf:"varint,3,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
+	User     string   `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"` // if set, the identity must be this user's
+	LifeMs   int64    `protobuf:"varint,5,opt,name=life_ms,json=lifeMs,proto3" json:"life_ms,omitempty"`
+	Only     []string `protobuf:"bytes,6,rep,name=only,proto3" json:"only,omitempty"`
+	// These are for the code flow.
+	RedirectUrl   string `protobuf:"bytes,7,opt,name=redirect_url,json=redirectUrl,proto3" json:"redirect_url,omitempty"`
+	Code          string `protobuf:"bytes,8,opt,name=code,proto3" json:"code,omitempty"`
+	WebHash       []byte `protobuf:"bytes,9,opt,name=web_hash,json=webHash,proto3" json:"web_hash,omitempty"` // SHA-256 of the session's token
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthFinishOIDCRequest) Reset() {
+	*x = AuthFinishOIDCRequest{}
+	mi := &file_auth_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthFinishOIDCRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthFinishOIDCRequest) ProtoMessage() {}
+
+func (x *AuthFinishOIDCRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthFinishOIDCRequest.ProtoReflect.Descriptor instead.
+func (*AuthFinishOIDCRequest) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *AuthFinishOIDCRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AuthFinishOIDCRequest) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *AuthFinishOIDCRequest) GetLocalUid() uint32 {
+	if x != nil {
+		return x.LocalUid
+	}
+	return 0
+}
+
+func (x *AuthFinishOIDCRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AuthFinishOIDCRequest) GetLifeMs() int64 {
+	if x != nil {
+		return x.LifeMs
+	}
+	return 0
+}
+
+func (x *AuthFinishOIDCRequest) GetOnly() []string {
+	if x != nil {
+		return x.Only
+	}
+	return nil
+}
+
+func (x *AuthFinishOIDCRequest) GetRedirectUrl() string {
+	if x != nil {
+		return x.RedirectUrl
+	}
+	return ""
+}
+
+func (x *AuthFinishOIDCRequest) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *AuthFinishOIDCRequest) GetWebHash() []byte {
+	if x != nil {
+		return x.WebHash
+	}
+	return nil
+}
+
+type AuthFinishOIDCReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Login         *AuthLogin             `protobuf:"bytes,1,opt,name=login,proto3" json:"login,omitempty"` // not set while the user has not answered
+	SlowDown      bool                   `protobuf:"varint,2,opt,name=slow_down,json=slowDown,proto3" json:"slow_down,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthFinishOIDCReply) Reset() {
+	*x = AuthFinishOIDCReply{}
+	mi := &file_auth_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthFinishOIDCReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthFinishOIDCReply) ProtoMessage() {}
+
+func (x *AuthFinishOIDCReply) ProtoReflect() protoreflect.Message {
+	mi := &file_auth_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthFinishOIDCReply.ProtoReflect.Descriptor instead.
+func (*AuthFinishOIDCReply) Descriptor() ([]byte, []int) {
+	return file_auth_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *AuthFinishOIDCReply) GetLogin() *AuthLogin {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
+func (x *AuthFinishOIDCReply) GetSlowDown() bool {
+	if x != nil {
+		return x.SlowDown
+	}
+	return false
+}
+
 var File_auth_service_proto protoreflect.FileDescriptor
 
 const file_auth_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12auth_service.proto\x12\x05dc.v1\x1a\fheader.proto\"9\n" +
 	"\x10AuthRulesRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xfc\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xbe\x02\n" +
 	"\tAuthRules\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12%\n" +
 	"\x05rules\x18\x03 \x03(\v2\x0f.dc.v1.AuthRuleR\x05rules\x12(\n" +
 	"\x06limits\x18\x04 \x03(\v2\x10.dc.v1.AuthLimitR\x06limits\x127\n" +
 	"\vwithdrawals\x18\x05 \x03(\v2\x15.dc.v1.AuthWithdrawalR\vwithdrawals\x121\n" +
-	"\tprotocols\x18\x06 \x03(\v2\x13.dc.v1.AuthProtocolR\tprotocols\"N\n" +
+	"\tprotocols\x18\x06 \x03(\v2\x13.dc.v1.AuthProtocolR\tprotocols\x12\x1f\n" +
+	"\voidc_issuer\x18\a \x01(\tR\n" +
+	"oidcIssuer\x12\x1f\n" +
+	"\voidc_client\x18\b \x01(\tR\n" +
+	"oidcClient\"N\n" +
 	"\fAuthProtocol\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x0e\n" +
@@ -1898,7 +2223,33 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1b\n" +
 	"\tlink_node\x18\x02 \x01(\x04R\blinkNode\x12\x1b\n" +
 	"\tlink_hash\x18\x03 \x01(\fR\blinkHash\x12\x12\n" +
-	"\x04hash\x18\x04 \x01(\fR\x04hash2\xa4\x06\n" +
+	"\x04hash\x18\x04 \x01(\fR\x04hash\"}\n" +
+	"\x14AuthBeginOIDCRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12!\n" +
+	"\fredirect_url\x18\x03 \x01(\tR\vredirectUrl\"\xac\x01\n" +
+	"\fAuthOIDCFlow\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x16\n" +
+	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x12\x1b\n" +
+	"\tuser_code\x18\x04 \x01(\tR\buserCode\x12\x1d\n" +
+	"\n" +
+	"interval_s\x18\x05 \x01(\rR\tintervalS\x12 \n" +
+	"\fexpires_in_s\x18\x06 \x01(\rR\n" +
+	"expiresInS\"\x86\x02\n" +
+	"\x15AuthFinishOIDCRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x1b\n" +
+	"\tlocal_uid\x18\x03 \x01(\rR\blocalUid\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x17\n" +
+	"\alife_ms\x18\x05 \x01(\x03R\x06lifeMs\x12\x12\n" +
+	"\x04only\x18\x06 \x03(\tR\x04only\x12!\n" +
+	"\fredirect_url\x18\a \x01(\tR\vredirectUrl\x12\x12\n" +
+	"\x04code\x18\b \x01(\tR\x04code\x12\x19\n" +
+	"\bweb_hash\x18\t \x01(\fR\awebHash\"Z\n" +
+	"\x13AuthFinishOIDCReply\x12&\n" +
+	"\x05login\x18\x01 \x01(\v2\x10.dc.v1.AuthLoginR\x05login\x12\x1b\n" +
+	"\tslow_down\x18\x02 \x01(\bR\bslowDown2\xab\a\n" +
 	"\x04Auth\x122\n" +
 	"\x05Rules\x12\x17.dc.v1.AuthRulesRequest\x1a\x10.dc.v1.AuthRules\x12@\n" +
 	"\bStanding\x12\x1a.dc.v1.AuthStandingRequest\x1a\x18.dc.v1.AuthStandingReply\x122\n" +
@@ -1913,7 +2264,10 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x04Seal\x12\x16.dc.v1.AuthSealRequest\x1a\x14.dc.v1.AuthSealReply\x124\n" +
 	"\x06Caller\x12\x18.dc.v1.AuthCallerRequest\x1a\x10.dc.v1.Principal\x126\n" +
 	"\aWebLink\x12\x19.dc.v1.AuthWebLinkRequest\x1a\x10.dc.v1.AuthLogin\x128\n" +
-	"\bWebLogin\x12\x1a.dc.v1.AuthWebLoginRequest\x1a\x10.dc.v1.AuthLoginB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\bWebLogin\x12\x1a.dc.v1.AuthWebLoginRequest\x1a\x10.dc.v1.AuthLogin\x12=\n" +
+	"\tBeginOIDC\x12\x1b.dc.v1.AuthBeginOIDCRequest\x1a\x13.dc.v1.AuthOIDCFlow\x12F\n" +
+	"\n" +
+	"FinishOIDC\x12\x1c.dc.v1.AuthFinishOIDCRequest\x1a\x1a.dc.v1.AuthFinishOIDCReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_auth_service_proto_rawDescOnce sync.Once
@@ -1927,99 +2281,107 @@ func file_auth_service_proto_rawDescGZIP() []byte {
 	return file_auth_service_proto_rawDescData
 }
 
-var (
-	file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
-	file_auth_service_proto_goTypes  = []any{
-		(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
-		(*AuthRules)(nil),              // 1: dc.v1.AuthRules
-		(*AuthProtocol)(nil),           // 2: dc.v1.AuthProtocol
-		(*AuthWithdrawal)(nil),         // 3: dc.v1.AuthWithdrawal
-		(*AuthRule)(nil),               // 4: dc.v1.AuthRule
-		(*AuthLimit)(nil),              // 5: dc.v1.AuthLimit
-		(*AuthStandingRequest)(nil),    // 6: dc.v1.AuthStandingRequest
-		(*AuthStandingReply)(nil),      // 7: dc.v1.AuthStandingReply
-		(*AuthLogin)(nil),              // 8: dc.v1.AuthLogin
-		(*AuthLoginRequest)(nil),       // 9: dc.v1.AuthLoginRequest
-		(*AuthLogoutRequest)(nil),      // 10: dc.v1.AuthLogoutRequest
-		(*AuthReadRequest)(nil),        // 11: dc.v1.AuthReadRequest
-		(*AuthReadReply)(nil),          // 12: dc.v1.AuthReadReply
-		(*AuthChangeRequest)(nil),      // 13: dc.v1.AuthChangeRequest
-		(*AuthPutSecretRequest)(nil),   // 14: dc.v1.AuthPutSecretRequest
-		(*AuthJobRequest)(nil),         // 15: dc.v1.AuthJobRequest
-		(*AuthSecretsReply)(nil),       // 16: dc.v1.AuthSecretsReply
-		(*AuthSignJobReply)(nil),       // 17: dc.v1.AuthSignJobReply
-		(*AuthDone)(nil),               // 18: dc.v1.AuthDone
-		(*AuthListSecretsRequest)(nil), // 19: dc.v1.AuthListSecretsRequest
-		(*AuthSecretList)(nil),         // 20: dc.v1.AuthSecretList
-		(*AuthSecret)(nil),             // 21: dc.v1.AuthSecret
-		(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
-		(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
-		(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
-		(*AuthWebLinkRequest)(nil),     // 25: dc.v1.AuthWebLinkRequest
-		(*AuthWebLoginRequest)(nil),    // 26: dc.v1.AuthWebLoginRequest
-		nil,                            // 27: dc.v1.AuthStandingReply.VersionsEntry
-		nil,                            // 28: dc.v1.AuthSecretsReply.ValuesEntry
-		(*Header)(nil),                 // 29: dc.v1.Header
-		(*Principal)(nil),              // 30: dc.v1.Principal
-	}
-)
-
+var file_auth_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_auth_service_proto_goTypes = []any{
+	(*AuthRulesRequest)(nil),       // 0: dc.v1.AuthRulesRequest
+	(*AuthRules)(nil),              // 1: dc.v1.AuthRules
+	(*AuthProtocol)(nil),           // 2: dc.v1.AuthProtocol
+	(*AuthWithdrawal)(nil),         // 3: dc.v1.AuthWithdrawal
+	(*AuthRule)(nil),               // 4: dc.v1.AuthRule
+	(*AuthLimit)(nil),              // 5: dc.v1.AuthLimit
+	(*AuthStandingRequest)(nil),    // 6: dc.v1.AuthStandingRequest
+	(*AuthStandingReply)(nil),      // 7: dc.v1.AuthStandingReply
+	(*AuthLogin)(nil),              // 8: dc.v1.AuthLogin
+	(*AuthLoginRequest)(nil),       // 9: dc.v1.AuthLoginRequest
+	(*AuthLogoutRequest)(nil),      // 10: dc.v1.AuthLogoutRequest
+	(*AuthReadRequest)(nil),        // 11: dc.v1.AuthReadRequest
+	(*AuthReadReply)(nil),          // 12: dc.v1.AuthReadReply
+	(*AuthChangeRequest)(nil),      // 13: dc.v1.AuthChangeRequest
+	(*AuthPutSecretRequest)(nil),   // 14: dc.v1.AuthPutSecretRequest
+	(*AuthJobRequest)(nil),         // 15: dc.v1.AuthJobRequest
+	(*AuthSecretsReply)(nil),       // 16: dc.v1.AuthSecretsReply
+	(*AuthSignJobReply)(nil),       // 17: dc.v1.AuthSignJobReply
+	(*AuthDone)(nil),               // 18: dc.v1.AuthDone
+	(*AuthListSecretsRequest)(nil), // 19: dc.v1.AuthListSecretsRequest
+	(*AuthSecretList)(nil),         // 20: dc.v1.AuthSecretList
+	(*AuthSecret)(nil),             // 21: dc.v1.AuthSecret
+	(*AuthSealRequest)(nil),        // 22: dc.v1.AuthSealRequest
+	(*AuthSealReply)(nil),          // 23: dc.v1.AuthSealReply
+	(*AuthCallerRequest)(nil),      // 24: dc.v1.AuthCallerRequest
+	(*AuthWebLinkRequest)(nil),     // 25: dc.v1.AuthWebLinkRequest
+	(*AuthWebLoginRequest)(nil),    // 26: dc.v1.AuthWebLoginRequest
+	(*AuthBeginOIDCRequest)(nil),   // 27: dc.v1.AuthBeginOIDCRequest
+	(*AuthOIDCFlow)(nil),           // 28: dc.v1.AuthOIDCFlow
+	(*AuthFinishOIDCRequest)(nil),  // 29: dc.v1.AuthFinishOIDCRequest
+	(*AuthFinishOIDCReply)(nil),    // 30: dc.v1.AuthFinishOIDCReply
+	nil,                            // 31: dc.v1.AuthStandingReply.VersionsEntry
+	nil,                            // 32: dc.v1.AuthSecretsReply.ValuesEntry
+	(*Header)(nil),                 // 33: dc.v1.Header
+	(*Principal)(nil),              // 34: dc.v1.Principal
+}
 var file_auth_service_proto_depIdxs = []int32{
-	29, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
+	33, // 0: dc.v1.AuthRulesRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.v1.AuthRules.rules:type_name -> dc.v1.AuthRule
 	5,  // 2: dc.v1.AuthRules.limits:type_name -> dc.v1.AuthLimit
 	3,  // 3: dc.v1.AuthRules.withdrawals:type_name -> dc.v1.AuthWithdrawal
 	2,  // 4: dc.v1.AuthRules.protocols:type_name -> dc.v1.AuthProtocol
-	29, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
+	33, // 5: dc.v1.AuthStandingRequest.header:type_name -> dc.v1.Header
 	8,  // 6: dc.v1.AuthStandingReply.logins:type_name -> dc.v1.AuthLogin
-	27, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
-	30, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
-	29, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
-	29, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
-	29, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
-	29, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
-	29, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
-	29, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
-	28, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
-	29, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
+	31, // 7: dc.v1.AuthStandingReply.versions:type_name -> dc.v1.AuthStandingReply.VersionsEntry
+	34, // 8: dc.v1.AuthLogin.principal:type_name -> dc.v1.Principal
+	33, // 9: dc.v1.AuthLoginRequest.header:type_name -> dc.v1.Header
+	33, // 10: dc.v1.AuthLogoutRequest.header:type_name -> dc.v1.Header
+	33, // 11: dc.v1.AuthReadRequest.header:type_name -> dc.v1.Header
+	33, // 12: dc.v1.AuthChangeRequest.header:type_name -> dc.v1.Header
+	33, // 13: dc.v1.AuthPutSecretRequest.header:type_name -> dc.v1.Header
+	33, // 14: dc.v1.AuthJobRequest.header:type_name -> dc.v1.Header
+	32, // 15: dc.v1.AuthSecretsReply.values:type_name -> dc.v1.AuthSecretsReply.ValuesEntry
+	33, // 16: dc.v1.AuthListSecretsRequest.header:type_name -> dc.v1.Header
 	21, // 17: dc.v1.AuthSecretList.secrets:type_name -> dc.v1.AuthSecret
-	29, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
-	29, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
-	29, // 20: dc.v1.AuthWebLinkRequest.header:type_name -> dc.v1.Header
-	29, // 21: dc.v1.AuthWebLoginRequest.header:type_name -> dc.v1.Header
-	0,  // 22: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
-	6,  // 23: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
-	9,  // 24: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
-	10, // 25: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
-	11, // 26: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
-	13, // 27: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
-	14, // 28: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
-	15, // 29: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
-	15, // 30: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
-	19, // 31: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
-	22, // 32: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
-	24, // 33: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
-	25, // 34: dc.v1.Auth.WebLink:input_type -> dc.v1.AuthWebLinkRequest
-	26, // 35: dc.v1.Auth.WebLogin:input_type -> dc.v1.AuthWebLoginRequest
-	1,  // 36: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
-	7,  // 37: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
-	8,  // 38: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
-	18, // 39: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
-	12, // 40: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
-	18, // 41: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
-	18, // 42: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
-	16, // 43: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
-	17, // 44: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
-	20, // 45: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
-	23, // 46: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
-	30, // 47: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
-	8,  // 48: dc.v1.Auth.WebLink:output_type -> dc.v1.AuthLogin
-	8,  // 49: dc.v1.Auth.WebLogin:output_type -> dc.v1.AuthLogin
-	36, // [36:50] is the sub-list for method output_type
-	22, // [22:36] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	33, // 18: dc.v1.AuthSealRequest.header:type_name -> dc.v1.Header
+	33, // 19: dc.v1.AuthCallerRequest.header:type_name -> dc.v1.Header
+	33, // 20: dc.v1.AuthWebLinkRequest.header:type_name -> dc.v1.Header
+	33, // 21: dc.v1.AuthWebLoginRequest.header:type_name -> dc.v1.Header
+	33, // 22: dc.v1.AuthBeginOIDCRequest.header:type_name -> dc.v1.Header
+	33, // 23: dc.v1.AuthFinishOIDCRequest.header:type_name -> dc.v1.Header
+	8,  // 24: dc.v1.AuthFinishOIDCReply.login:type_name -> dc.v1.AuthLogin
+	0,  // 25: dc.v1.Auth.Rules:input_type -> dc.v1.AuthRulesRequest
+	6,  // 26: dc.v1.Auth.Standing:input_type -> dc.v1.AuthStandingRequest
+	9,  // 27: dc.v1.Auth.Login:input_type -> dc.v1.AuthLoginRequest
+	10, // 28: dc.v1.Auth.Logout:input_type -> dc.v1.AuthLogoutRequest
+	11, // 29: dc.v1.Auth.Read:input_type -> dc.v1.AuthReadRequest
+	13, // 30: dc.v1.Auth.Change:input_type -> dc.v1.AuthChangeRequest
+	14, // 31: dc.v1.Auth.PutSecret:input_type -> dc.v1.AuthPutSecretRequest
+	15, // 32: dc.v1.Auth.Secrets:input_type -> dc.v1.AuthJobRequest
+	15, // 33: dc.v1.Auth.SignJob:input_type -> dc.v1.AuthJobRequest
+	19, // 34: dc.v1.Auth.ListSecrets:input_type -> dc.v1.AuthListSecretsRequest
+	22, // 35: dc.v1.Auth.Seal:input_type -> dc.v1.AuthSealRequest
+	24, // 36: dc.v1.Auth.Caller:input_type -> dc.v1.AuthCallerRequest
+	25, // 37: dc.v1.Auth.WebLink:input_type -> dc.v1.AuthWebLinkRequest
+	26, // 38: dc.v1.Auth.WebLogin:input_type -> dc.v1.AuthWebLoginRequest
+	27, // 39: dc.v1.Auth.BeginOIDC:input_type -> dc.v1.AuthBeginOIDCRequest
+	29, // 40: dc.v1.Auth.FinishOIDC:input_type -> dc.v1.AuthFinishOIDCRequest
+	1,  // 41: dc.v1.Auth.Rules:output_type -> dc.v1.AuthRules
+	7,  // 42: dc.v1.Auth.Standing:output_type -> dc.v1.AuthStandingReply
+	8,  // 43: dc.v1.Auth.Login:output_type -> dc.v1.AuthLogin
+	18, // 44: dc.v1.Auth.Logout:output_type -> dc.v1.AuthDone
+	12, // 45: dc.v1.Auth.Read:output_type -> dc.v1.AuthReadReply
+	18, // 46: dc.v1.Auth.Change:output_type -> dc.v1.AuthDone
+	18, // 47: dc.v1.Auth.PutSecret:output_type -> dc.v1.AuthDone
+	16, // 48: dc.v1.Auth.Secrets:output_type -> dc.v1.AuthSecretsReply
+	17, // 49: dc.v1.Auth.SignJob:output_type -> dc.v1.AuthSignJobReply
+	20, // 50: dc.v1.Auth.ListSecrets:output_type -> dc.v1.AuthSecretList
+	23, // 51: dc.v1.Auth.Seal:output_type -> dc.v1.AuthSealReply
+	34, // 52: dc.v1.Auth.Caller:output_type -> dc.v1.Principal
+	8,  // 53: dc.v1.Auth.WebLink:output_type -> dc.v1.AuthLogin
+	8,  // 54: dc.v1.Auth.WebLogin:output_type -> dc.v1.AuthLogin
+	28, // 55: dc.v1.Auth.BeginOIDC:output_type -> dc.v1.AuthOIDCFlow
+	30, // 56: dc.v1.Auth.FinishOIDC:output_type -> dc.v1.AuthFinishOIDCReply
+	41, // [41:57] is the sub-list for method output_type
+	25, // [25:41] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_auth_service_proto_init() }
@@ -2036,7 +2398,7 @@ func file_auth_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_auth_service_proto_rawDesc), len(file_auth_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

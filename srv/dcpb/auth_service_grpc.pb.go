@@ -10,7 +10,6 @@ package dcpb
 
 import (
 	context "context"
-
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -36,6 +35,8 @@ const (
 	Auth_Caller_FullMethodName      = "/dc.v1.Auth/Caller"
 	Auth_WebLink_FullMethodName     = "/dc.v1.Auth/WebLink"
 	Auth_WebLogin_FullMethodName    = "/dc.v1.Auth/WebLogin"
+	Auth_BeginOIDC_FullMethodName   = "/dc.v1.Auth/BeginOIDC"
+	Auth_FinishOIDC_FullMethodName  = "/dc.v1.Auth/FinishOIDC"
 )
 
 // AuthClient is the client API for Auth service.
@@ -63,6 +64,9 @@ type AuthClient interface {
 	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
 	WebLink(ctx context.Context, in *AuthWebLinkRequest, opts ...grpc.CallOption) (*AuthLogin, error)
 	WebLogin(ctx context.Context, in *AuthWebLoginRequest, opts ...grpc.CallOption) (*AuthLogin, error)
+	// BeginOIDC and FinishOIDC are the two ends of a login at the OpenID Connect provider, for the calling node.
+	BeginOIDC(ctx context.Context, in *AuthBeginOIDCRequest, opts ...grpc.CallOption) (*AuthOIDCFlow, error)
+	FinishOIDC(ctx context.Context, in *AuthFinishOIDCRequest, opts ...grpc.CallOption) (*AuthFinishOIDCReply, error)
 }
 
 type authClient struct {
@@ -213,6 +217,26 @@ func (c *authClient) WebLogin(ctx context.Context, in *AuthWebLoginRequest, opts
 	return out, nil
 }
 
+func (c *authClient) BeginOIDC(ctx context.Context, in *AuthBeginOIDCRequest, opts ...grpc.CallOption) (*AuthOIDCFlow, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthOIDCFlow)
+	err := c.cc.Invoke(ctx, Auth_BeginOIDC_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *authClient) FinishOIDC(ctx context.Context, in *AuthFinishOIDCRequest, opts ...grpc.CallOption) (*AuthFinishOIDCReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthFinishOIDCReply)
+	err := c.cc.Invoke(ctx, Auth_FinishOIDC_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AuthServer is the server API for Auth service.
 // All implementations must embed UnimplementedAuthServer
 // for forward compatibility.
@@ -238,6 +262,9 @@ type AuthServer interface {
 	// WebLink records a link that signs its caller in, and WebLogin uses it up for a session on the calling node.
 	WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error)
 	WebLogin(context.Context, *AuthWebLoginRequest) (*AuthLogin, error)
+	// BeginOIDC and FinishOIDC are the two ends of a login at the OpenID Connect provider, for the calling node.
+	BeginOIDC(context.Context, *AuthBeginOIDCRequest) (*AuthOIDCFlow, error)
+	FinishOIDC(context.Context, *AuthFinishOIDCRequest) (*AuthFinishOIDCReply, error)
 	mustEmbedUnimplementedAuthServer()
 }
 
@@ -251,57 +278,50 @@ type UnimplementedAuthServer struct{}
 func (UnimplementedAuthServer) Rules(context.Context, *AuthRulesRequest) (*AuthRules, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rules not implemented")
 }
-
 func (UnimplementedAuthServer) Standing(context.Context, *AuthStandingRequest) (*AuthStandingReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Standing not implemented")
 }
-
 func (UnimplementedAuthServer) Login(context.Context, *AuthLoginRequest) (*AuthLogin, error) {
 	return nil, status.Error(codes.Unimplemented, "method Login not implemented")
 }
-
 func (UnimplementedAuthServer) Logout(context.Context, *AuthLogoutRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method Logout not implemented")
 }
-
 func (UnimplementedAuthServer) Read(context.Context, *AuthReadRequest) (*AuthReadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
 }
-
 func (UnimplementedAuthServer) Change(context.Context, *AuthChangeRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method Change not implemented")
 }
-
 func (UnimplementedAuthServer) PutSecret(context.Context, *AuthPutSecretRequest) (*AuthDone, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutSecret not implemented")
 }
-
 func (UnimplementedAuthServer) Secrets(context.Context, *AuthJobRequest) (*AuthSecretsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Secrets not implemented")
 }
-
 func (UnimplementedAuthServer) SignJob(context.Context, *AuthJobRequest) (*AuthSignJobReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignJob not implemented")
 }
-
 func (UnimplementedAuthServer) ListSecrets(context.Context, *AuthListSecretsRequest) (*AuthSecretList, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSecrets not implemented")
 }
-
 func (UnimplementedAuthServer) Seal(context.Context, *AuthSealRequest) (*AuthSealReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
 }
-
 func (UnimplementedAuthServer) Caller(context.Context, *AuthCallerRequest) (*Principal, error) {
 	return nil, status.Error(codes.Unimplemented, "method Caller not implemented")
 }
-
 func (UnimplementedAuthServer) WebLink(context.Context, *AuthWebLinkRequest) (*AuthLogin, error) {
 	return nil, status.Error(codes.Unimplemented, "method WebLink not implemented")
 }
-
 func (UnimplementedAuthServer) WebLogin(context.Context, *AuthWebLoginRequest) (*AuthLogin, error) {
 	return nil, status.Error(codes.Unimplemented, "method WebLogin not implemented")
+}
+func (UnimplementedAuthServer) BeginOIDC(context.Context, *AuthBeginOIDCRequest) (*AuthOIDCFlow, error) {
+	return nil, status.Error(codes.Unimplemented, "method BeginOIDC not implemented")
+}
+func (UnimplementedAuthServer) FinishOIDC(context.Context, *AuthFinishOIDCRequest) (*AuthFinishOIDCReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinishOIDC not implemented")
 }
 func (UnimplementedAuthServer) mustEmbedUnimplementedAuthServer() {}
 func (UnimplementedAuthServer) testEmbeddedByValue()              {}
@@ -576,6 +596,42 @@ func _Auth_WebLogin_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Auth_BeginOIDC_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthBeginOIDCRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).BeginOIDC(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_BeginOIDC_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).BeginOIDC(ctx, req.(*AuthBeginOIDCRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Auth_FinishOIDC_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthFinishOIDCRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuthServer).FinishOIDC(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Auth_FinishOIDC_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuthServer).FinishOIDC(ctx, req.(*AuthFinishOIDCRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Auth_ServiceDesc is the grpc.ServiceDesc for Auth service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -638,6 +694,14 @@ var Auth_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "WebLogin",
 			Handler:    _Auth_WebLogin_Handler,
+		},
+		{
+			MethodName: "BeginOIDC",
+			Handler:    _Auth_BeginOIDC_Handler,
+		},
+		{
+			MethodName: "FinishOIDC",
+			Handler:    _Auth_FinishOIDC_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

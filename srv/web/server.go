@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/account"
 )
 
 const (
@@ -41,6 +42,9 @@ type Site struct {
 	// Users and Sessions let users sign in. Both are nil on a worker.
 	Users    Users
 	Sessions Sessions
+	// Provider and CodeFlows, if set, add signing in at an OpenID Connect provider.
+	Provider  func() account.Provider
+	CodeFlows CodeFlows
 	// Observes tells the paths by which an outage is examined. Only they serve a session that cannot be confirmed.
 	Observes func(path string) bool
 }
@@ -165,6 +169,10 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /assets/", s.site.Page)
 	mux.HandleFunc("GET /signin", s.serveWays)
 	mux.HandleFunc("POST /signin/link", signInStep(s, s.useLink))
+	if s.site.CodeFlows != nil {
+		mux.HandleFunc("POST /signin/provider", signInStep(s, s.beginCodeFlow))
+		mux.HandleFunc("POST /signin/code", signInStep(s, s.finishCodeFlow))
+	}
 	mux.HandleFunc("POST /signout", signInStep(s, s.signOut))
 	mux.HandleFunc("/", s.serveGuarded)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -23,6 +24,12 @@ const (
 type Users interface {
 	WebLogin(ctx context.Context, code string, hash []byte) error
 	WebLogout(ctx context.Context, hash []byte) error
+}
+
+// CodeFlows signs users in at the OpenID Connect provider.
+type CodeFlows interface {
+	BeginCodeFlow(ctx context.Context, redirectURL string) (account.CodeFlow, error)
+	FinishCodeFlow(ctx context.Context, g account.CodeGrant, hash []byte) error
 }
 
 // Sessions is this node's copy of its sessions.
@@ -58,13 +65,18 @@ func refusalOf(err error) *refusal {
 
 // ways is how one can sign in here.
 type ways struct {
-	Required bool `json:"required"`
-	Token    bool `json:"token"`
-	Link     bool `json:"link"`
+	Required bool   `json:"required"`
+	Token    bool   `json:"token"`
+	Link     bool   `json:"link"`
+	Provider string `json:"provider,omitempty"` // its issuer
 }
 
 func (s *Server) serveWays(w http.ResponseWriter, _ *http.Request) {
-	writeJSON(w, ways{Required: s.cfg.LoginRequired, Token: s.cfg.Token != "", Link: s.site.Users != nil})
+	offered := ways{Required: s.cfg.LoginRequired, Token: s.cfg.Token != "", Link: s.site.Users != nil}
+	if s.site.Provider != nil {
+		offered.Provider = s.site.Provider().Issuer
+	}
+	writeJSON(w, offered)
 }
 
 func writeJSON[T any](w http.ResponseWriter, answer T) {
@@ -113,13 +125,32 @@ func (s *Server) useLink(ctx context.Context, r *http.Request) (newSession, erro
 	return s.begin(ctx, func(hash []byte) error { return s.site.Users.WebLogin(ctx, r.PostForm.Get("code"), hash) })
 }
 
+// beginCodeFlow takes the page's address from the caller, who may be behind a proxy. The provider checks it.
+func (s *Server) beginCodeFlow(ctx context.Context, r *http.Request) (account.CodeFlow, error) {
+	page := r.PostForm.Get("page")
+	if page == "" {
+		return account.CodeFlow{}, dc.Errorf(dc.Invalid, "", "", "the address of the page is missing")
+	}
+	return s.site.CodeFlows.BeginCodeFlow(ctx, page)
+}
+
+func (s *Server) finishCodeFlow(ctx context.Context, r *http.Request) (newSession, error) {
+	form := r.PostForm
+	grant := account.CodeGrant{Code: form.Get("code"), Verifier: form.Get("verifier"), RedirectURL: form.Get("page")}
+	return s.begin(ctx, func(hash []byte) error { return s.site.CodeFlows.FinishCodeFlow(ctx, grant, hash) })
+}
+
 // signOut ends the session whose token the request has. It may be repeated.
 func (s *Server) signOut(ctx context.Context, r *http.Request) (done struct{}, _ error) {
 	token := tokenOf(r)
 	if !strings.HasPrefix(token, sessionPrefix) {
 		return done, dc.Errorf(dc.Invalid, "", "", "the request has no token of a session")
 	}
-	if err := s.site.Users.WebLogout(ctx, account.PasswordHash(token)); err != nil {
+	hash := account.PasswordHash(token)
+	if _, _, err := s.site.Sessions.WebSession(ctx, hash); errors.Is(err, dc.Denied) { // strangers cause no work
+		return done, nil
+	}
+	if err := s.site.Users.WebLogout(ctx, hash); err != nil {
 		return done, err
 	}
 	return done, s.site.Sessions.Refresh(ctx)

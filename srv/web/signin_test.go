@@ -101,6 +101,7 @@ func TestWhenALoginIsRequired(t *testing.T) {
 	expect(400, "no token of a session", "POST /signout", "", bearer)
 	expect(200, "", "POST /signout", "", user)
 	expect(401, "has ended", "GET /log", "", user)
+	expect(200, "", "POST /signout", "", user)
 
 	if err := (Config{Address: ":7780", LoginRequired: true}).Validate(); err != nil {
 		t.Errorf("a public address without a token: %v", err)

@@ -2699,14 +2699,18 @@ func (x *MetaLeftTrash) GetInUse() bool {
 
 // MetaAuth is the cluster's mode and policy.
 type MetaAuth struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // rises with each change of users, groups, policy or mode
-	Enforce       bool                   `protobuf:"varint,2,opt,name=enforce,proto3" json:"enforce,omitempty"`
-	Policy        string                 `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`       // as it was written
-	Compiled      []byte                 `protobuf:"bytes,4,opt,name=compiled,proto3" json:"compiled,omitempty"`   // a dc.v1.AuthRules
-	Protocols     []*MetaProtocol        `protobuf:"bytes,5,rep,name=protocols,proto3" json:"protocols,omitempty"` // behind the gate of 0.13
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Version        uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // rises with each change of users, groups, policy or mode
+	Enforce        bool                   `protobuf:"varint,2,opt,name=enforce,proto3" json:"enforce,omitempty"`
+	Policy         string                 `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`                                        // as it was written
+	Compiled       []byte                 `protobuf:"bytes,4,opt,name=compiled,proto3" json:"compiled,omitempty"`                                    // a dc.v1.AuthRules
+	Protocols      []*MetaProtocol        `protobuf:"bytes,5,rep,name=protocols,proto3" json:"protocols,omitempty"`                                  // behind the gate of 0.13, like the rest
+	Authorities    string                 `protobuf:"bytes,6,opt,name=authorities,proto3" json:"authorities,omitempty"`                              // of SSH certificates, in the format of authorized_keys
+	HadAuthorities bool                   `protobuf:"varint,7,opt,name=had_authorities,json=hadAuthorities,proto3" json:"had_authorities,omitempty"` // a user without keys may have logged in
+	OidcIssuer     string                 `protobuf:"bytes,8,opt,name=oidc_issuer,json=oidcIssuer,proto3" json:"oidc_issuer,omitempty"`
+	OidcClient     string                 `protobuf:"bytes,9,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MetaAuth) Reset() {
@@ -2774,6 +2778,87 @@ func (x *MetaAuth) GetProtocols() []*MetaProtocol {
 	return nil
 }
 
+func (x *MetaAuth) GetAuthorities() string {
+	if x != nil {
+		return x.Authorities
+	}
+	return ""
+}
+
+func (x *MetaAuth) GetHadAuthorities() bool {
+	if x != nil {
+		return x.HadAuthorities
+	}
+	return false
+}
+
+func (x *MetaAuth) GetOidcIssuer() string {
+	if x != nil {
+		return x.OidcIssuer
+	}
+	return ""
+}
+
+func (x *MetaAuth) GetOidcClient() string {
+	if x != nil {
+		return x.OidcClient
+	}
+	return ""
+}
+
+// MetaIdentity is somebody's account at an OpenID Connect provider.
+type MetaIdentity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Issuer        string                 `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	Subject       string                 `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaIdentity) Reset() {
+	*x = MetaIdentity{}
+	mi := &file_meta_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaIdentity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaIdentity) ProtoMessage() {}
+
+func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaIdentity.ProtoReflect.Descriptor instead.
+func (*MetaIdentity) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *MetaIdentity) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *MetaIdentity) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
 // MetaProtocol is a directory of /dc/auth/protocols.
 type MetaProtocol struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2792,7 +2877,7 @@ type MetaProtocol struct {
 
 func (x *MetaProtocol) Reset() {
 	*x = MetaProtocol{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +2889,7 @@ func (x *MetaProtocol) String() string {
 func (*MetaProtocol) ProtoMessage() {}
 
 func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +2902,7 @@ func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaProtocol.ProtoReflect.Descriptor instead.
 func (*MetaProtocol) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaProtocol) GetName() string {
@@ -2901,7 +2986,7 @@ type MetaCredential struct {
 
 func (x *MetaCredential) Reset() {
 	*x = MetaCredential{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2998,7 @@ func (x *MetaCredential) String() string {
 func (*MetaCredential) ProtoMessage() {}
 
 func (x *MetaCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3011,7 @@ func (x *MetaCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCredential.ProtoReflect.Descriptor instead.
 func (*MetaCredential) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaCredential) GetProtocol() string {
@@ -2999,13 +3084,14 @@ type MetaUser struct {
 	Id            uint64            `protobuf:"varint,8,opt,name=id,proto3" json:"id,omitempty"` // differs from those of earlier users
 	NeverHadKeys  bool              `protobuf:"varint,9,opt,name=never_had_keys,json=neverHadKeys,proto3" json:"never_had_keys,omitempty"`
 	Passwords     []*MetaCredential `protobuf:"bytes,10,rep,name=passwords,proto3" json:"passwords,omitempty"`
+	Identity      *MetaIdentity     `protobuf:"bytes,11,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3017,7 +3103,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3030,7 +3116,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{32}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaUser) GetName() string {
@@ -3103,6 +3189,13 @@ func (x *MetaUser) GetPasswords() []*MetaCredential {
 	return nil
 }
 
+func (x *MetaUser) GetIdentity() *MetaIdentity {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
 // MetaUserGroup is a file of /dc/auth/groups.
 type MetaUserGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3114,7 +3207,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3219,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3232,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{33}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -3171,7 +3264,7 @@ type MetaChangeAuth struct {
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3183,7 +3276,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3196,7 +3289,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{34}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -3255,14 +3348,17 @@ type MetaLogin struct {
 	Id        uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"` // raft index of the login; set by the state machine
 	// These are set behind the gate of 0.13.
 	Web           *MetaWebSession `protobuf:"bytes,10,opt,name=web,proto3" json:"web,omitempty"`
-	WebNodes      []uint64        `protobuf:"varint,11,rep,packed,name=web_nodes,json=webNodes,proto3" json:"web_nodes,omitempty"` // the nodes on which web sessions depend on this login; set by the state machine
+	WebNodes      []uint64        `protobuf:"varint,11,rep,packed,name=web_nodes,json=webNodes,proto3" json:"web_nodes,omitempty"`        // the nodes on which web sessions depend on this login; set by the state machine
+	AuthorityHash []byte          `protobuf:"bytes,12,opt,name=authority_hash,json=authorityHash,proto3" json:"authority_hash,omitempty"` // SHA-256 of the key that has signed the certificate of key_hash
+	Identity      *MetaIdentity   `protobuf:"bytes,13,opt,name=identity,proto3" json:"identity,omitempty"`                                // in place of a key
+	OidcClient    string          `protobuf:"bytes,14,opt,name=oidc_client,json=oidcClient,proto3" json:"oidc_client,omitempty"`          // for which the provider has vouched for the identity
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3370,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3383,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -3367,13 +3463,34 @@ func (x *MetaLogin) GetWebNodes() []uint64 {
 	return nil
 }
 
+func (x *MetaLogin) GetAuthorityHash() []byte {
+	if x != nil {
+		return x.AuthorityHash
+	}
+	return nil
+}
+
+func (x *MetaLogin) GetIdentity() *MetaIdentity {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *MetaLogin) GetOidcClient() string {
+	if x != nil {
+		return x.OidcClient
+	}
+	return ""
+}
+
 // MetaWebSession makes a MetaLogin a session of its node's web listener, or a link that can begin one.
 type MetaWebSession struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Hash     []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the session's token, or of the link's code
 	Link     bool                   `protobuf:"varint,2,opt,name=link,proto3" json:"link,omitempty"`
 	LinkHash []byte                 `protobuf:"bytes,3,opt,name=link_hash,json=linkHash,proto3" json:"link_hash,omitempty"` // of the link that a session has used up
-	Origin   uint64                 `protobuf:"varint,4,opt,name=origin,proto3" json:"origin,omitempty"`                    // the node that has made the link
+	Origin   uint64                 `protobuf:"varint,4,opt,name=origin,proto3" json:"origin,omitempty"`                    // the node that has made the link; without a link, the session's
 	Parent   uint64                 `protobuf:"varint,5,opt,name=parent,proto3" json:"parent,omitempty"`                    // the id of the login of local_uid on that node
 	// believed says that a caller without a login has made the link in mode open. It had local_uid and these groups.
 	Believed      bool     `protobuf:"varint,6,opt,name=believed,proto3" json:"believed,omitempty"`
@@ -3385,7 +3502,7 @@ type MetaWebSession struct {
 
 func (x *MetaWebSession) Reset() {
 	*x = MetaWebSession{}
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3514,7 @@ func (x *MetaWebSession) String() string {
 func (*MetaWebSession) ProtoMessage() {}
 
 func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3527,7 @@ func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWebSession.ProtoReflect.Descriptor instead.
 func (*MetaWebSession) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{36}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaWebSession) GetHash() []byte {
@@ -3481,7 +3598,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3610,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3623,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{37}
+	return file_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3544,7 +3661,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3673,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3686,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{38}
+	return file_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3619,7 +3736,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3631,7 +3748,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3644,7 +3761,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{39}
+	return file_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -3926,13 +4043,22 @@ const file_meta_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05drops\x18\x03 \x01(\x04R\x05drops\x12\x15\n" +
-	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"\xad\x01\n" +
+	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"\xba\x02\n" +
 	"\bMetaAuth\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
 	"\x06policy\x18\x03 \x01(\tR\x06policy\x12\x1a\n" +
 	"\bcompiled\x18\x04 \x01(\fR\bcompiled\x129\n" +
-	"\tprotocols\x18\x05 \x03(\v2\x1b.dc.command.v1.MetaProtocolR\tprotocols\"\x84\x02\n" +
+	"\tprotocols\x18\x05 \x03(\v2\x1b.dc.command.v1.MetaProtocolR\tprotocols\x12 \n" +
+	"\vauthorities\x18\x06 \x01(\tR\vauthorities\x12'\n" +
+	"\x0fhad_authorities\x18\a \x01(\bR\x0ehadAuthorities\x12\x1f\n" +
+	"\voidc_issuer\x18\b \x01(\tR\n" +
+	"oidcIssuer\x12\x1f\n" +
+	"\voidc_client\x18\t \x01(\tR\n" +
+	"oidcClient\"@\n" +
+	"\fMetaIdentity\x12\x16\n" +
+	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\"\x84\x02\n" +
 	"\fMetaProtocol\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x0e\n" +
@@ -3953,7 +4079,7 @@ const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x14\n" +
 	"\x05maker\x18\a \x01(\tR\x05maker\x12\x19\n" +
-	"\bmaker_id\x18\b \x01(\x04R\amakerId\"\xcc\x02\n" +
+	"\bmaker_id\x18\b \x01(\x04R\amakerId\"\x85\x03\n" +
 	"\bMetaUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
@@ -3965,7 +4091,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x02id\x18\b \x01(\x04R\x02id\x12$\n" +
 	"\x0enever_had_keys\x18\t \x01(\bR\fneverHadKeys\x12;\n" +
 	"\tpasswords\x18\n" +
-	" \x03(\v2\x1d.dc.command.v1.MetaCredentialR\tpasswordsB\x06\n" +
+	" \x03(\v2\x1d.dc.command.v1.MetaCredentialR\tpasswords\x127\n" +
+	"\bidentity\x18\v \x01(\v2\x1b.dc.command.v1.MetaIdentityR\bidentityB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\x0f\n" +
 	"\r_max_priority\"=\n" +
@@ -3980,7 +4107,7 @@ const file_meta_proto_rawDesc = "" +
 	"\fdelete_users\x18\x04 \x03(\tR\vdeleteUsers\x12;\n" +
 	"\n" +
 	"put_groups\x18\x05 \x03(\v2\x1c.dc.command.v1.MetaUserGroupR\tputGroups\x12#\n" +
-	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xaf\x02\n" +
+	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xb0\x03\n" +
 	"\tMetaLogin\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
 	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12\x12\n" +
@@ -3994,7 +4121,11 @@ const file_meta_proto_rawDesc = "" +
 	"\x02id\x18\t \x01(\x04R\x02id\x12/\n" +
 	"\x03web\x18\n" +
 	" \x01(\v2\x1d.dc.command.v1.MetaWebSessionR\x03web\x12\x1b\n" +
-	"\tweb_nodes\x18\v \x03(\x04R\bwebNodes\"\xc7\x01\n" +
+	"\tweb_nodes\x18\v \x03(\x04R\bwebNodes\x12%\n" +
+	"\x0eauthority_hash\x18\f \x01(\fR\rauthorityHash\x127\n" +
+	"\bidentity\x18\r \x01(\v2\x1b.dc.command.v1.MetaIdentityR\bidentity\x12\x1f\n" +
+	"\voidc_client\x18\x0e \x01(\tR\n" +
+	"oidcClient\"\xc7\x01\n" +
 	"\x0eMetaWebSession\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\bR\x04link\x12\x1b\n" +
@@ -4034,7 +4165,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
@@ -4068,21 +4199,22 @@ var file_meta_proto_goTypes = []any{
 	(*MetaLeaveTrash)(nil),       // 29: dc.command.v1.MetaLeaveTrash
 	(*MetaLeftTrash)(nil),        // 30: dc.command.v1.MetaLeftTrash
 	(*MetaAuth)(nil),             // 31: dc.command.v1.MetaAuth
-	(*MetaProtocol)(nil),         // 32: dc.command.v1.MetaProtocol
-	(*MetaCredential)(nil),       // 33: dc.command.v1.MetaCredential
-	(*MetaUser)(nil),             // 34: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 35: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 36: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 37: dc.command.v1.MetaLogin
-	(*MetaWebSession)(nil),       // 38: dc.command.v1.MetaWebSession
-	(*MetaSecretKey)(nil),        // 39: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 40: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 41: dc.command.v1.MetaPutSecret
-	nil,                          // 42: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 43: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 44: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 45: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 46: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaIdentity)(nil),         // 32: dc.command.v1.MetaIdentity
+	(*MetaProtocol)(nil),         // 33: dc.command.v1.MetaProtocol
+	(*MetaCredential)(nil),       // 34: dc.command.v1.MetaCredential
+	(*MetaUser)(nil),             // 35: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 36: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 37: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 38: dc.command.v1.MetaLogin
+	(*MetaWebSession)(nil),       // 39: dc.command.v1.MetaWebSession
+	(*MetaSecretKey)(nil),        // 40: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 41: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 42: dc.command.v1.MetaPutSecret
+	nil,                          // 43: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 44: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 45: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 46: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 47: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
 	11, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
@@ -4102,43 +4234,45 @@ var file_meta_proto_depIdxs = []int32{
 	25, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
 	19, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
 	5,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	36, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	37, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	41, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	37, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	38, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	42, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
 	28, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
 	29, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
 	30, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
 	3,  // 23: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
 	23, // 24: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
 	25, // 25: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	36, // 26: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	42, // 27: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	43, // 28: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	44, // 29: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	37, // 26: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	43, // 27: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	44, // 28: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	45, // 29: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
 	23, // 30: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
 	25, // 31: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
 	26, // 32: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
 	22, // 33: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	39, // 34: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	40, // 34: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
 	0,  // 35: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
 	1,  // 36: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	45, // 37: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	46, // 38: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	46, // 37: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	47, // 38: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
 	27, // 39: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
-	32, // 40: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
-	33, // 41: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
-	33, // 42: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
-	31, // 43: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	34, // 44: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	35, // 45: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	38, // 46: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
-	40, // 47: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	39, // 48: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	33, // 40: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
+	34, // 41: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
+	34, // 42: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
+	32, // 43: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
+	31, // 44: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	35, // 45: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	36, // 46: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	39, // 47: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
+	32, // 48: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
+	41, // 49: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	40, // 50: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -4175,14 +4309,14 @@ func file_meta_proto_init() {
 	file_meta_proto_msgTypes[7].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[12].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[17].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[32].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[33].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -26,6 +27,7 @@ type Browser struct {
 	replies chan message
 	lastID  int
 	session string
+	loads   atomic.Int64 // of documents
 
 	mu       sync.Mutex
 	requests []string
@@ -114,6 +116,8 @@ func (b *Browser) read(from *os.File) {
 		_ = json.Unmarshal(m.Params, &event)
 		b.mu.Lock()
 		switch {
+		case m.Method == "Page.loadEventFired":
+			b.loads.Add(1)
 		case m.Method == "Network.requestWillBeSent":
 			b.requests = append(b.requests, event.Request.URL)
 		case m.Method == "Runtime.exceptionThrown", m.Method == "Runtime.consoleAPICalled",

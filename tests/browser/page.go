@@ -71,6 +71,18 @@ func (b *Browser) Open(url string) {
 	b.changeView(func() { b.Call("Page.navigate", Params{"url": url}, nil) })
 }
 
+// Leave evaluates an expression that leads to another document, and waits until that has loaded.
+func (b *Browser) Leave(expression string) {
+	b.t.Helper()
+	loaded := b.loads.Load()
+	b.Eval("void setTimeout(() => " + expression + ")")
+	for deadline := time.Now().Add(timeout); b.loads.Load() == loaded; time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			b.t.Fatalf("%s leads nowhere\nproblems: %q\nthe page says:\n%.3000s", expression, b.Problems(), b.Text())
+		}
+	}
+}
+
 // Follow clicks the first link below the navigation that has a text, and waits as Open does.
 func (b *Browser) Follow(text string) {
 	b.t.Helper()

@@ -16,7 +16,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, closed, "dc.v1.Auth", "Change", "Caller", "WebLogin")
-	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout")
+	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout", "BeginOIDC", "FinishOIDC")
 	everyMethod(rows, asUser, "dc.v1.Auth", "Read", "WebLink")
 	everyMethod(rows, asUser, "dc.v1.Listeners", "State")
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
@@ -57,6 +57,11 @@ func checkAuth(t *testing.T, w *workerWorld) {
 		{
 			"a link", w.alice, dcpb.Auth_WebLink_FullMethodName,
 			&dcpb.AuthWebLinkRequest{Hash: make([]byte, 32)}, succeeds,
+		},
+		{"a login by OIDC", w.idle, dcpb.Auth_BeginOIDC_FullMethodName, &dcpb.AuthBeginOIDCRequest{}, admitted},
+		{
+			"a web session by OIDC", w.idle, dcpb.Auth_FinishOIDC_FullMethodName,
+			&dcpb.AuthFinishOIDCRequest{WebHash: make([]byte, 32)}, refused,
 		},
 		{"a web session", w.idle, logout, &dcpb.AuthLogoutRequest{WebHash: make([]byte, 32)}, refused},
 		{"what is denied", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},

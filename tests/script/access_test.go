@@ -46,6 +46,7 @@ var controlFiles = []controlFile{
 	{"nodes/n1/status.json", everybody, nobody, ""},
 
 	{"auth/audit", rootOnly, nobody, ""},
+	{"auth/authorities", everybody, rootOnly, noWrite},
 	{"auth/check", everybody, everybody, "user:0 read /dc"},
 	{"auth/ctl", everybody, rootOnly, "mode open"},
 	{"auth/groups/admin", everybody, rootOnly, noWrite},

@@ -2,8 +2,10 @@
 package authclient
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"path"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -23,7 +25,7 @@ type Client struct {
 	c *client.Client
 	// Format012 refuses changes before they reach a leader that may not know the service.
 	Format012 dc.Gate
-	// Format013 does the same for Seal and for foreign protocols.
+	// Format013 does the same for what release 0.13 has added.
 	Format013 dc.Gate
 }
 
@@ -80,6 +82,9 @@ func (c *Client) Standing(ctx context.Context, node dc.NodeID) (reply *dcpb.Auth
 
 // Read gives the content of a path below /dc/auth.
 func (c *Client) Read(ctx context.Context, path string) ([]byte, error) {
+	if path == "authorities" && c.Format013.Check() != nil { // there are none, and the leader may not know the file
+		return nil, nil
+	}
 	reply, err := c.read(ctx, path, false, "", 0)
 	return reply.GetText(), err
 }
@@ -107,7 +112,7 @@ func (c *Client) read(
 
 // Change changes a user, a group, the policy or the mode.
 func (c *Client) Change(ctx context.Context, change account.Change) error {
-	if err := c.Format013.Check(); err != nil && strings.HasPrefix(change.Path, account.ProtocolsDir) {
+	if err := c.Format013.Check(); err != nil && needs013(change) {
 		return err
 	}
 	for {
@@ -122,6 +127,12 @@ func (c *Client) Change(ctx context.Context, change account.Change) error {
 			return err
 		}
 	}
+}
+
+// needs013 tells the changes that a leader of 0.12 does not know.
+func needs013(c account.Change) bool {
+	return strings.HasPrefix(c.Path, account.ProtocolsDir) || c.Path == "authorities" ||
+		path.Base(c.Path) == "ctl" && bytes.HasPrefix(c.Text, []byte("oidc "))
 }
 
 // ResetAdmin makes a user, who need not exist, an enabled administrator with only these public keys. It speaks as the

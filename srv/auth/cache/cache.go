@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/account"
 	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/storage/machine/meta"
@@ -49,6 +50,7 @@ type snapshot struct {
 	rules        *policy.Rules
 	rulesVersion uint64
 	protocols    []*dcpb.AuthProtocol
+	provider     account.Provider
 
 	logins        map[uint32]login  // by local uid; nil until they have been fetched
 	sessions      map[string]login  // of the web listener, by the hashes of their tokens
@@ -89,6 +91,7 @@ func Open(cfg Config) *Cache {
 		s.rules, s.rulesVersion = lostRules(), unknownVersion
 	} else {
 		s.rules, s.rulesVersion, s.protocols = Compile(stored), stored.GetVersion(), stored.GetProtocols()
+		s.provider = providerOf(stored)
 	}
 	c.current.Store(s)
 	return c
@@ -119,6 +122,13 @@ func (c *Cache) Protocol(name string) uint64 {
 		}
 	}
 	return 0
+}
+
+// Provider returns the cluster's OpenID Connect provider. It changes with the rules.
+func (c *Cache) Provider() account.Provider { return c.load().provider }
+
+func providerOf(rules *dcpb.AuthRules) account.Provider {
+	return account.Provider{Issuer: rules.GetOidcIssuer(), Client: rules.GetOidcClient()}
 }
 
 // HasLogins tells whether somebody is logged in on this node.

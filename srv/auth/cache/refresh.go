@@ -104,6 +104,7 @@ func (c *Cache) install(asked time.Time, rules *dcpb.AuthRules, standing *dcpb.A
 	newRules, newLogins := rules.Version != s.rulesVersion, false
 	if newRules {
 		s.rules, s.rulesVersion, s.protocols = Compile(rules), rules.Version, rules.Protocols
+		s.provider = providerOf(rules)
 	}
 	if standing != nil {
 		logins := map[uint32]login{}

@@ -24,6 +24,8 @@ type User struct {
 	Disabled    bool
 	MaxPriority *uint32 // nil if it is not set
 	ID          uint64  // differs from those of earlier users; 0 if an earlier release has made it
+
+	Issuer, Subject string // its identity at an OpenID Connect provider, if it has one
 }
 
 // A Session is a line of /dc/auth/sessions.
@@ -81,18 +83,25 @@ func ParseStatement(line []byte) (Statement, error) {
 	if err != nil {
 		return s, err
 	}
-	switch life := s.Expires.Sub(s.Issued); {
-	case life <= 0 || life > dc.MaxLogin:
+	if life := s.Expires.Sub(s.Issued); life <= 0 || life > dc.MaxLogin {
 		return s, dc.Errorf(dc.Invalid, "", "", "a login lasts up to %d days (MaxLogin)", dc.MaxLogin/(24*time.Hour))
-	case len(s.Only) > dc.MaxGrants:
-		return s, dc.Errorf(dc.Invalid, "", "", "a login is limited to at most %d paths (MaxGrants)", dc.MaxGrants)
 	}
-	for _, only := range s.Only {
-		if _, err := ParseGrant(only, nil); err != nil {
-			return s, err
-		}
+	if err := checkGrants(s.Only); err != nil {
+		return s, err
 	}
 	return s, policy.CheckName(s.User)
+}
+
+func checkGrants(only []string) error {
+	if len(only) > dc.MaxGrants {
+		return dc.Errorf(dc.Invalid, "", "", "a login is limited to at most %d paths (MaxGrants)", dc.MaxGrants)
+	}
+	for _, word := range only {
+		if _, err := ParseGrant(word, nil); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // ParseGrant reads PATH, PATH:rw or PATH:ro. trees are the directories below /dc; nil allows any.

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"crypto/rsa"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -50,9 +51,22 @@ func FuzzParsers(f *testing.F) {
 	f.Add(ssh.MarshalAuthorizedKey(signer.PublicKey()))
 	f.Add(Statement{User: "ada", Only: []string{"kv:ro"}, Issued: time.Unix(0, 0), Expires: time.Unix(9, 0)}.Encode())
 	f.Add([]byte("7d"))
+	cert := &ssh.Certificate{Key: signer.PublicKey(), CertType: ssh.UserCert, ValidPrincipals: []string{"ada"}}
+	cert.ValidBefore = ssh.CertTimeInfinity
+	_ = cert.SignCert(strings.NewReader(strings.Repeat("nonce", 9)), signer)
+	certified, _ := ssh.NewCertSigner(cert, signer)
+	signature, _ = Sign(certified, []byte("yes"))
+	f.Add(signature)
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if _, err := Verify([]ssh.PublicKey{signer.PublicKey()}, []byte("no"), text); err == nil {
 			t.Error("a statement that was never signed is accepted")
+		}
+		cert, authorities := CertificateOf(text), []ssh.PublicKey{signer.PublicKey()}
+		if cert != nil && CheckCertificate(cert, authorities, "bob", time.Now()) == nil {
+			t.Error("a certificate that was never issued is accepted")
+		}
+		if end := (Statement{Expires: time.Unix(9, 0)}).End(cert); end.Unix() > 9 {
+			t.Errorf("a certificate prolongs a login until %s", end)
 		}
 		if keys, _ := ParseKeys(text); len(keys) > dc.MaxUserKeys {
 			t.Errorf("%d keys", len(keys))

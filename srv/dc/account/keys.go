@@ -44,7 +44,7 @@ func ParseKeys(text []byte) (keys []ssh.PublicKey, err error) {
 			return nil, dc.Errorf(dc.Invalid, "", "", "line %d: %w", number, err)
 		}
 		if keys = append(keys, key); len(keys) > dc.MaxUserKeys {
-			return nil, dc.Errorf(dc.TooLarge, "", "", "a user has at most %d keys (MaxUserKeys)", dc.MaxUserKeys)
+			return nil, dc.Errorf(dc.TooLarge, "", "", "a file has at most %d keys (MaxUserKeys)", dc.MaxUserKeys)
 		}
 	}
 	return keys, nil
@@ -60,15 +60,21 @@ func parseKey(line []byte) (ssh.PublicKey, error) {
 		return nil, errors.New("expected an SSH public key, such as the line in ~/.ssh/id_ed25519.pub")
 	case len(options) > 0:
 		return nil, fmt.Errorf("options such as %.40q are not supported", options[0])
-	case strings.Contains(key.Type(), "-cert-") || key.Type() == "ssh-dss":
-		return nil, fmt.Errorf("keys of type %s are not supported; use ssh-ed25519, ECDSA or RSA", key.Type())
+	}
+	return key, checkKey(key)
+}
+
+// checkKey refuses weak keys, and certificates.
+func checkKey(key ssh.PublicKey) error {
+	if strings.Contains(key.Type(), "-cert-") || key.Type() == "ssh-dss" {
+		return fmt.Errorf("keys of type %s are not supported; use ssh-ed25519, ECDSA or RSA", key.Type())
 	}
 	if inner, ok := key.(ssh.CryptoPublicKey); ok {
 		if k, ok := inner.CryptoPublicKey().(*rsa.PublicKey); ok && k.N.BitLen() < minRSABits {
-			return nil, fmt.Errorf("an RSA key needs at least %d bits", minRSABits)
+			return fmt.Errorf("an RSA key needs at least %d bits", minRSABits)
 		}
 	}
-	return key, nil
+	return nil
 }
 
 // KeyHash identifies a public key.
@@ -108,7 +114,8 @@ func signedData(hash string, message []byte) []byte {
 func Sign(signer ssh.Signer, statement []byte) (_ []byte, err error) {
 	const hash = "sha512"
 	var sig *ssh.Signature
-	if s, ok := signer.(ssh.AlgorithmSigner); ok && signer.PublicKey().Type() == ssh.KeyAlgoRSA {
+	kind := signer.PublicKey().Type()
+	if s, ok := signer.(ssh.AlgorithmSigner); ok && (kind == ssh.KeyAlgoRSA || kind == ssh.CertAlgoRSAv01) {
 		sig, err = s.SignWithAlgorithm(rand.Reader, signedData(hash, statement), ssh.KeyAlgoRSASHA512)
 	} else {
 		sig, err = signer.Sign(rand.Reader, signedData(hash, statement))
@@ -122,16 +129,23 @@ func Sign(signer ssh.Signer, statement []byte) (_ []byte, err error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemType, Bytes: append([]byte(magic), ssh.Marshal(e)...)}), nil
 }
 
-// Verify returns the one of keys that has made a signature of the statement. The error is of kind dc.Invalid if it is
-// no signature of a login, and dc.Denied if none of the keys has made it.
-func Verify(keys []ssh.PublicKey, statement, signature []byte) (ssh.PublicKey, error) {
-	var e envelope
-	var sig ssh.Signature
+// openEnvelope reads a signature of a login.
+func openEnvelope(signature []byte) (e envelope, sig ssh.Signature, _ error) {
 	block, _ := pem.Decode(signature)
 	if block == nil || block.Type != pemType || !bytes.HasPrefix(block.Bytes, []byte(magic)) ||
 		ssh.Unmarshal(block.Bytes[len(magic):], &e) != nil || ssh.Unmarshal(e.Signature, &sig) != nil ||
 		e.Version != 1 || e.Namespace != Namespace || signedData(e.Hash, nil) == nil {
-		return nil, dc.Errorf(dc.Invalid, "", "", "expected a signature by `ssh-keygen -Y sign -n %s`", Namespace)
+		return e, sig, dc.Errorf(dc.Invalid, "", "", "expected a signature by `ssh-keygen -Y sign -n %s`", Namespace)
+	}
+	return e, sig, nil
+}
+
+// Verify returns the one of keys that has made a signature of the statement. The error is of kind dc.Invalid if it is
+// no signature of a login, and dc.Denied if none of the keys has made it.
+func Verify(keys []ssh.PublicKey, statement, signature []byte) (ssh.PublicKey, error) {
+	e, sig, err := openEnvelope(signature)
+	if err != nil {
+		return nil, err
 	}
 	for _, key := range keys {
 		weak := sig.Format == ssh.KeyAlgoRSA // with SHA-1

@@ -9,13 +9,12 @@
 package doctorpb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	dcpb "missingos/srv/dcpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -480,17 +479,14 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var (
-	file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-	file_doctor_proto_goTypes  = []any{
-		(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
-		(*Facts)(nil),          // 1: dc.doctor.v1.Facts
-		(*Disk)(nil),           // 2: dc.doctor.v1.Disk
-		(*Unreachable)(nil),    // 3: dc.doctor.v1.Unreachable
-		(*dcpb.Header)(nil),    // 4: dc.v1.Header
-	}
-)
-
+var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_doctor_proto_goTypes = []any{
+	(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
+	(*Facts)(nil),          // 1: dc.doctor.v1.Facts
+	(*Disk)(nil),           // 2: dc.doctor.v1.Disk
+	(*Unreachable)(nil),    // 3: dc.doctor.v1.Unreachable
+	(*dcpb.Header)(nil),    // 4: dc.v1.Header
+}
 var file_doctor_proto_depIdxs = []int32{
 	4, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
 	2, // 1: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk

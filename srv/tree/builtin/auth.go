@@ -33,7 +33,7 @@ func (b *set) authTree() tree.Tree {
 		seal := authfs.Seal(service.Seal)
 		var trees map[string]synth.Dir
 		dir := authfs.New(authfs.Config{
-			Service: service, Cache: env.Auth,
+			Service: service, Cache: env.Auth, Provider: env.Auth.Provider, DeviceFlows: service,
 			Cluster: env.Cluster, Node: env.Node, NodeName: env.Name, Now: env.Now, Trees: env.Dirs,
 			Alone: func() bool { return len(env.Map().Nodes) <= 1 },
 			NodeNamed: func(name string) (dc.NodeID, bool) {

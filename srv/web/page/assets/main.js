@@ -9,7 +9,7 @@ import { nodesView, nodeView } from './nodes.js';
 import { leaveView } from './panel.js';
 import { plotsView } from './plots.js';
 import { processesView } from './processes.js';
-import { arrivesToSignIn, endSession, handleSignIn, identify, signInView } from './signin.js';
+import { endSession, handleSignIn, identify, isLink, signInView } from './signin.js';
 import { storageView } from './storage.js';
 import { slowView, traceView } from './traces.js';
 
@@ -85,7 +85,7 @@ addEventListener('refused', () => {
 });
 await start();
 addEventListener('hashchange', event => {
-  if (!arrivesToSignIn()) return route(event);
+  if (!isLink()) return route(event);
   byId('dialog').close();
   clear();
   start();

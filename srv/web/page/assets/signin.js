@@ -1,4 +1,4 @@
-// Signs in with a link or with root's token, and signs out.
+// Signs in with a link, at the OpenID Connect provider or with root's token, and signs out.
 
 import { read, request, session, storedToken, storeToken } from './api.js';
 import { el, empty, fill, heading, notice } from './dom.js';
@@ -10,16 +10,41 @@ let ways = {};
 /** What the user should know about the last sign-in or sign-out. */
 let problem = null;
 
-/** Tells whether the address has something to sign in with. */
-export function arrivesToSignIn() {
+/** Tells whether the address is a link of `dcctl web login`. */
+export function isLink() {
   return location.hash.startsWith('#/signin?');
 }
 
-/** Signs in with what the address has, and takes that out of the address and the history. */
+/** Signs in with what the address has, if anything, and takes that out of the address and the history. */
 async function arrive() {
-  const code = new URLSearchParams(location.hash.split('?')[1]).get('code') ?? '';
-  history.replaceState(null, '', location.pathname + '#/');
-  storeToken((await request('signin/link', { form: { code } })).token);
+  const answer = new URLSearchParams(location.search);
+  if (isLink()) {
+    const code = new URLSearchParams(location.hash.split('?')[1]).get('code') ?? '';
+    history.replaceState(null, '', location.pathname + '#/');
+    storeToken((await request('signin/link', { form: { code } })).token);
+  } else if (answer.has('state')) {
+    await returnFromProvider(answer);
+  }
+}
+
+const page = location.origin + location.pathname;
+
+async function goToProvider() {
+  const { url, state, verifier } = await request('signin/provider', { form: { page } });
+  sessionStorage.setItem('flow', JSON.stringify({ state, verifier, view: location.hash }));
+  location.assign(url);
+}
+
+async function returnFromProvider(answer) {
+  const flow = JSON.parse(sessionStorage.getItem('flow'));
+  sessionStorage.removeItem('flow');
+  history.replaceState(null, '', location.pathname + (flow?.view || '#/'));
+  if (flow?.state !== answer.get('state')) throw new Error('This tab has not begun that sign-in. Try again.');
+  if (!answer.has('code')) {
+    throw new Error(`The provider has not signed you in: ${answer.get('error_description') ?? answer.get('error')}`);
+  }
+  const form = { page, code: answer.get('code'), verifier: flow.verifier };
+  storeToken((await request('signin/code', { form })).token);
 }
 
 async function readSession() {
@@ -44,7 +69,7 @@ export function endSession() {
 export async function identify() {
   let known = null;
   try {
-    if (arrivesToSignIn()) await arrive().catch(error => problem = error.message);
+    await arrive().catch(error => problem = error.message);
     ways = await request('signin');
     known = await readSession();
     return known !== null;
@@ -55,6 +80,7 @@ export async function identify() {
     fill(byId('sign'), name ? 'Sign out' : 'Sign in').hidden = !ways.token && !ways.link;
     fill(byId('sign-problem'), problem && notice('bad', problem));
     problem = null;
+    fill(byId('provider'), ways.provider && `Sign in at ${new URL(ways.provider).host}`).hidden = !ways.provider;
     byId('by-link').hidden = !ways.link;
     byId('by-token').hidden = byId('submit').hidden = !ways.token;
   }
@@ -100,6 +126,7 @@ export function handleSignIn(leave, restart) {
     event.preventDefault();
     useToken().then(restart, refuse);
   });
+  byId('provider').addEventListener('click', () => goToProvider().catch(refuse));
   byId('cancel').addEventListener('click', () => byId('dialog').close());
   byId('dialog').addEventListener('close', () => {
     byId('token').value = '';
