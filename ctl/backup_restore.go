@@ -54,7 +54,7 @@ func (e *Env) showPhases() (_ extract.Phase, stop func()) {
 		e.showLine(doing)
 		end = e.showBackupProgress(doing, doing, progress)
 		return progress
-	}, func() { end() }
+	}, func() { end(); e.showLine("") }
 }
 
 type restoreOptions struct {
