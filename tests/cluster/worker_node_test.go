@@ -32,6 +32,10 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
 		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner")
 	everyMethod(rows, socketOnly, "dc.v1.Disks", "List", "Change")
+	everyMethod(rows, closed, "dc.restore.v1.Leader", "Walk", "Adopt", "End")
+	everyMethod(rows, socketOnly, "dc.restore.v1.Blocks", "Space", "Walk", "Put", "End")
+	everyMethod(rows, socketOnly, "dc.restore.v1.Staging", "Begin", "AddRows", "AddMessages", "AddGroup", "Configure",
+		"Indexes", "Publish", "Abandon")
 	everyMethod(rows, socketOnly, "dc.v1.Upgrade", "Finalize", "Describe", "Restart")
 	everyMethod(rows, socketOnly, "dc.doctor.v1.Doctor", "ExamineAll")
 	everyMethod(rows, asStranger, "dc.v1.Join", "Join")
