@@ -22,6 +22,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/metrics/history"
 	"missingos/srv/tree"
 	"missingos/tests/need"
 )
@@ -300,5 +301,18 @@ func TestABuiltInAlertEndsOnlyIfItsReporterCanTell(t *testing.T) {
 	}
 	if _, unknown := surveyOf([]Alert{{Name: alertNoQuorum}}, nil, nil); !unknown(found[0]) {
 		t.Error("an alert ends while a group has no leader")
+	}
+}
+
+func TestOnlyNodesThatMayHaveSamplesMakeAnAnswerPartial(t *testing.T) {
+	for selector, want := range map[string][2]bool{ // whether n2 may have some as a full member, and as a worker
+		`dc_node_cpus`: {true, true}, `dc_node_cpus{node="n1"}`: {false, false},
+		`dc_table_rows`: {true, false}, `node:cpus{node="n1"}`: {true, false},
+	} {
+		matchers, err := newParser().ParseMetricSelector(selector)
+		sel := history.Selection{Matchers: matchers}
+		if got := [2]bool{mayHave("n2", false, sel), mayHave("n2", true, sel)}; err != nil || got != want {
+			t.Errorf("%s: got %v, %v, want %v", selector, got, err, want)
+		}
 	}
 }

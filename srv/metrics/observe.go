@@ -31,6 +31,7 @@ const (
 // An observation is the values of this package's families at one time, and the alerts that follow from them.
 type observation struct {
 	node    string
+	at      time.Time
 	metrics []prometheus.Metric
 	alerts  []*dcpb.MetricsAlert
 	seen    map[string]bool
@@ -94,7 +95,7 @@ func newObserver(cfg Config, sampling func() *sampling) observer {
 }
 
 func (ob *observer) observe(ctx context.Context) *observation {
-	o := &observation{node: ob.env.Name, seen: map[string]bool{}}
+	o := &observation{node: ob.env.Name, at: time.Now(), seen: map[string]bool{}}
 	ob.before, ob.since = ob.since, map[alertKey]time.Time{}
 	last := ob.sampling()
 

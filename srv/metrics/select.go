@@ -102,6 +102,9 @@ func mayHave(node string, worker bool, sel history.Selection) bool {
 	for _, m := range sel.Matchers {
 		excluded = excluded || m.Name == nodeLabel && !m.Matches(node)
 		named := m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual
+		if worker && named && isClusterWide(m.Value) { // it leads no group
+			return false
+		}
 		ownSeries = ownSeries || named && !isClusterWide(m.Value)
 	}
 	return !excluded || !ownSeries

@@ -52,7 +52,10 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 	}
 	ctx, cancel := context.WithTimeout(ctx, alertsTimeout)
 	defer cancel()
-	_, _ = v.s.observe(ctx)
+	// The evaluator asks all the time. While all is well, the sampler's observations do for it.
+	if last := v.s.observed.Load(); !req.BuiltInOnly || len(last.alerts) > 0 || time.Since(last.at) > v.s.cfg.Interval {
+		_, _ = v.s.observe(ctx)
+	}
 	reply := &dcpb.MetricsAlertsReply{Alerts: v.s.observed.Load().alerts}
 	if v.s.evaluates() && !req.BuiltInOnly {
 		reply.Rules = v.s.alerting.Firing(func(owner uint32) bool { return seesResults(viewer, owner) })
