@@ -316,3 +316,19 @@ func TestOnlyNodesThatMayHaveSamplesMakeAnAnswerPartial(t *testing.T) {
 		}
 	}
 }
+
+func TestThereAreNoRulesOrReceiversUntilTheUpgradeIsFinalized(t *testing.T) {
+	s := withAlerting(t)
+	s.env.Format013 = func() error { return dc.Unsupported }
+	for _, f := range []AlertingFile{s.RuleFile("f"), s.NotifyFile()} {
+		if err := f.Write(root, nil, false); !errors.Is(err, dc.Unsupported) {
+			t.Errorf("a write: %v", err)
+		}
+	}
+	if files, err := s.RuleFiles(user, ""); len(files) > 0 || err != nil {
+		t.Errorf("the files are %v, %v", files, err)
+	}
+	if _, err := s.NotifyFile().Read(user); !errors.Is(err, dc.Denied) {
+		t.Errorf("a user reads the receivers: %v", err)
+	}
+}
