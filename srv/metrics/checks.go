@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -180,7 +181,8 @@ func (ob *observer) checkVoters(o *observation, st tree.ReplicaStatus) {
 	}
 }
 
-func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataCareReply) {
+// checkBlocks checks a data group that this node leads. restoring is the backup of an unfinished restore, or "".
+func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataCareReply, restoring string) {
 	if health.Lost > 0 {
 		ob.raise(o, 0, alert(Critical, "blocks-unavailable", group,
 			fmt.Sprintf("%d blocks of /dc/data have no copy on a node that is up", health.Lost),
@@ -202,7 +204,11 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 				fmt.Sprintf("the copies of blocks on %s are out of reach", store.Name), action))
 		}
 	}
-	if short > 0 {
+	if restoring != "" { // its blocks get their copies only when it ends
+		ob.raise(o, 0, alert(Warning, "restore-unfinished", path.Base(restoring),
+			"the restore of this backup is unfinished, so files may be unreadable and no backup can be made",
+			"add the other nodes, and then run `dcctl backup restore-blocks DEST`"))
+	} else if short > 0 {
 		ob.raise(o, after, alert(Warning, "too-few-copies", group,
 			fmt.Sprintf("%d blocks of /dc/data have fewer copies than they should", short), action))
 	}

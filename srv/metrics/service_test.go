@@ -71,6 +71,7 @@ func newService(t *testing.T, settings Settings, configure ...func(*Config)) (*S
 		Disk: func() tree.Disk { return n.disk }, Authorize: dc.Authorize, Client: c, Directory: n, Replicas: n,
 		Fanout: &tree.Fanout{Self: 1, OnNode: c.OnNode, Members: n.Members},
 		Links:  func() []*dcpb.AdminLink { return n.links }, Notices: func() []string { return n.notices },
+		Map:         func() *dcpb.MetaMap { return nil },
 		KnownStatus: func() *dcpb.AdminStatusReply { return &dcpb.AdminStatusReply{} },
 	}
 	cfg := Config{Settings: settings, Env: env, Tasks: n.running}
@@ -273,7 +274,7 @@ func TestAlertsOfBlocks(t *testing.T) {
 		{&dcpb.DataCareReply{Stores: stores("down"), Copies: copies(3), Lost: 1}, "blocks-unavailable too-few-copies"},
 	} {
 		o := &observation{}
-		(&observer{since: map[alertKey]time.Time{}}).checkBlocks(o, "data/0", c.health)
+		(&observer{since: map[alertKey]time.Time{}}).checkBlocks(o, "data/0", c.health, "")
 		var names []string
 		for _, a := range o.alerts {
 			names = append(names, a.Name)
@@ -281,6 +282,18 @@ func TestAlertsOfBlocks(t *testing.T) {
 		if got := strings.Join(names, " "); got != c.want {
 			t.Errorf("%v: %q, want %q", c.health, got, c.want)
 		}
+	}
+}
+
+func TestAnUnfinishedRestoreIsNotTakenForTooFewCopies(t *testing.T) {
+	health := &dcpb.DataCareReply{
+		Stores: []*dcpb.DataStore{{State: "up"}, {State: "dead"}}, Copies: []*dcpb.DataCopies{{Blocks: 1}},
+	}
+	o, ob := &observation{}, &observer{since: map[alertKey]time.Time{}}
+	ob.checkBlocks(o, "data/0", health, "cluster/000001")
+	ob.checkBlocks(o, "data/1", health, "cluster/000001")
+	if len(o.alerts) != 1 || o.alerts[0].Name != "restore-unfinished" || o.alerts[0].Subject != "000001" {
+		t.Errorf("got %v, want only restore-unfinished 000001", o.alerts)
 	}
 }
 
