@@ -21,25 +21,36 @@ const (
 	topName  = "partial"
 )
 
-// A stagingDir is a private directory beside the target, in which that is built. All paths into it begin at its
-// descriptor, so a user who may rename it cannot lead the writes elsewhere.
+// A stagingDir is a private directory beside the target, in which that is built. All paths begin at its descriptor
+// or its parent's, so a user who may rename these cannot lead the writes or the result elsewhere.
 type stagingDir struct {
-	target    string
-	dir, lock *os.File
-	root      string
+	target            string
+	parent, dir, lock *os.File
+	root              string
 }
 
 // openStaging makes the staging directory of a target, or empties the one that a killed run has left.
-func openStaging(target string) (*stagingDir, error) {
-	path := filepath.Join(filepath.Dir(target), restorepb.StagingName(filepath.Base(target)))
-	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return nil, err
-	}
-	dir, err := openOwnDir(path)
+func openStaging(target string) (_ *stagingDir, err error) {
+	parent, err := openParent(target)
 	if err != nil {
 		return nil, err
 	}
-	s := &stagingDir{target: target, dir: dir, root: fmt.Sprint("/proc/self/fd/", dir.Fd())}
+	defer func() {
+		if err != nil {
+			parent.Close()
+		}
+	}()
+	name := restorepb.StagingName(filepath.Base(target))
+	path := filepath.Join(filepath.Dir(target), name)
+	err = syscall("mkdir", path, func() error { return unix.Mkdirat(int(parent.Fd()), name, 0o700) })
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	dir, err := openOwnDir(int(parent.Fd()), name, path)
+	if err != nil {
+		return nil, err
+	}
+	s := &stagingDir{target: target, parent: parent, dir: dir, root: descriptorPath(dir)}
 	if s.lock, err = os.OpenFile(filepath.Join(s.root, lockName), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return nil, errors.Join(err, dir.Close())
 	}
@@ -92,19 +103,22 @@ func (s *stagingDir) removeTop() error {
 // publish gives the top its name, unless something else has taken that meanwhile.
 func (s *stagingDir) publish() error {
 	err := syscall("rename to", s.target, func() error {
-		return unix.Renameat2(int(s.dir.Fd()), topName, unix.AT_FDCWD, s.target, unix.RENAME_NOREPLACE)
+		return unix.Renameat2(int(s.dir.Fd()), topName, int(s.parent.Fd()), filepath.Base(s.target), unix.RENAME_NOREPLACE)
 	})
 	if errors.Is(err, fs.ErrExist) {
 		return exists(s.target)
 	} else if err != nil {
 		return err
 	}
-	return fsync.Path(filepath.Dir(s.target))
+	return fsync.Path(descriptorPath(s.parent))
 }
 
 // remove removes the directory with all that is left in it.
 func (s *stagingDir) remove() error {
+	defer s.parent.Close()
 	defer s.dir.Close()
 	defer s.lock.Close()
-	return cmp.Or(s.removeTop(), os.Remove(s.lock.Name()), os.Remove(s.dir.Name()))
+	return cmp.Or(s.removeTop(), os.Remove(s.lock.Name()), syscall("rmdir", s.dir.Name(), func() error {
+		return unix.Unlinkat(int(s.parent.Fd()), filepath.Base(s.dir.Name()), unix.AT_REMOVEDIR)
+	}))
 }

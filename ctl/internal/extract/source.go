@@ -66,7 +66,7 @@ func Open(b *backup.Backup, tempDir string, phase Phase) (*Source, error) {
 func removeAbandoned(tempDir string) {
 	paths, _ := filepath.Glob(filepath.Join(tempDir, scratchPrefix+"*"))
 	for _, path := range paths {
-		dir, err := openOwnDir(path)
+		dir, err := openOwnDir(unix.AT_FDCWD, path, path)
 		if err != nil {
 			continue
 		}
@@ -79,12 +79,17 @@ func removeAbandoned(tempDir string) {
 	}
 }
 
-// openOwnDir opens a directory that only this user can enter.
-func openOwnDir(path string) (*os.File, error) {
-	dir, err := os.OpenFile(path, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+// openOwnDir opens a directory that only this user can enter. name is relative to at, and path is for messages.
+func openOwnDir(at int, name, path string) (*os.File, error) {
+	var fd int
+	err := syscall("open", path, func() (err error) {
+		fd, err = unix.Openat(at, name, unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
+	dir := os.NewFile(uintptr(fd), path)
 	var st unix.Stat_t
 	if err = unix.Fstat(int(dir.Fd()), &st); err == nil && (int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0) {
 		err = fmt.Errorf("%s is in the way, and is not private to this user; remove it", path)
