@@ -23,7 +23,7 @@ func (adminWithoutQuorum) Status(context.Context, *dcpb.AdminStatusRequest) (*dc
 }
 
 // serveAdmin answers at the admin socket of dir, which may be of any length.
-func serveAdmin(t *testing.T, dir string) {
+func serveAdmin(t *testing.T, dir string, admin dcpb.AdminServer) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func serveAdmin(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 	s := grpc.NewServer()
-	dcpb.RegisterAdminServer(s, adminWithoutQuorum{})
+	dcpb.RegisterAdminServer(s, admin)
 	go func() { _ = s.Serve(lis) }()
 	t.Cleanup(s.Stop)
 }
@@ -41,7 +41,7 @@ func serveAdmin(t *testing.T, dir string) {
 func TestADaemonIsFoundInADirectoryOfAnyName(t *testing.T) {
 	for _, name := range []string{"a b#c?", "100%", "q[1]", strings.Repeat("long", 40)} {
 		root := filepath.Join(t.TempDir(), name)
-		serveAdmin(t, filepath.Join(root, "n1"))
+		serveAdmin(t, filepath.Join(root, "n1"), adminWithoutQuorum{})
 		if _, err := status(t.Context(), &Env{Dir: root}); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -50,7 +50,7 @@ func TestADaemonIsFoundInADirectoryOfAnyName(t *testing.T) {
 
 func TestACommandWithALongLimitSaysThatItLacksAQuorum(t *testing.T) {
 	dir := t.TempDir()
-	serveAdmin(t, dir)
+	serveAdmin(t, dir, adminWithoutQuorum{})
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0) // echoes what is written to it
 	if err != nil {
 		t.Skip(err)

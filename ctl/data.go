@@ -22,8 +22,9 @@ func dataCommands() []*Command {
 				"whenever a node joins, dies, drains or returns; `counted` says when it last did. For automatic " +
 				"rebalancing see `dcctl data planner`.",
 			Example: "dcctl data status\nwatch dcctl data status",
-			Exits:   ", 3 some blocks have too few copies, 4 some blocks have no copy on a node that is up",
-			Run:     runDataStatus,
+			Exits: ", 3 some blocks have too few copies or a restore is unfinished, " +
+				"4 some blocks have no copy on a node that is up",
+			Run: runDataStatus,
 		},
 		dataCheckCommand(), dataRollbackCommand(),
 	}, dataGroupCommands()...)...)
@@ -34,10 +35,12 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		return usagef("data status takes no arguments")
 	}
 	var st *dcpb.DataCareReply
+	var restoring bool
 	err := env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) (err error) {
 		cluster, _ := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}}) // the next call fails likewise
 		if f, unfinished := doctor.JudgeRestore(cluster); unfinished {
 			fmt.Fprintf(env.Stderr, "dcctl: warning: %s. %s\n", f.Text, f.Advice)
+			restoring = true
 		}
 		st, err = c.DataStatus(ctx, &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}})
 		return err
@@ -55,7 +58,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		return err
 	case st.Lost > 0:
 		return exitError(4)
-	case few(st) > 0:
+	case few(st) > 0 || restoring:
 		return exitError(3)
 	}
 	return nil

@@ -30,6 +30,8 @@ const (
 	idleRoundPause = time.Second
 )
 
+var errGroupsChanging = errors.New("the data groups keep changing; try again")
+
 // A BlocksResult tells what [Blocks] has done.
 type BlocksResult struct {
 	Blocks int64 `json:"blocks"` // that this run has stored
@@ -71,7 +73,9 @@ func Blocks(
 			err = c.checkSpace(ctx, now.absentBytes)
 		}
 		if err == nil && before >= 0 && now.absent >= before {
-			if idle++; idle == maxIdleRounds {
+			if idle++; idle == maxIdleRounds && now.absent == 0 {
+				err = errGroupsChanging
+			} else if idle == maxIdleRounds {
 				err = fmt.Errorf("%d blocks do not stay on the nodes; see `dcctl doctor`", now.absent)
 			}
 			retry.Sleep(ctx, idleRoundPause)
@@ -99,7 +103,7 @@ func GiveUp(ctx context.Context, daemon restorepb.BlocksClient) (result BlocksRe
 		}
 		retry.Sleep(ctx, idleRoundPause)
 	}
-	return result, errors.New("the data groups keep changing; try again")
+	return result, errGroupsChanging
 }
 
 // A walk yields the pages of the block rows.
