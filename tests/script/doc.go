@@ -45,7 +45,7 @@
 // `~ `, or `...` for any lines. `[n]` is its exit status if that is not 0.
 //
 // DC1, DC2 and DC3 are the mounts, $T is a name that no other session uses, and dcctl finds the cluster by itself.
-// These functions are defined:
+// $DOCS is the directory of the manual. These functions are defined:
 //
 //	eventually COMMAND    repeats a command until it succeeds, for up to $PATIENCE seconds (180)
 //	sleep_scaled SECONDS  waits for a timeout of the daemons, half as long in a fast script

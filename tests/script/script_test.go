@@ -147,16 +147,18 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 		}
 	}
 	home := ts.MkAbs(".")
+	docs, err := filepath.Abs("../../docs")
+	ts.Check(err)
 	env := []string{
 		"HOME=" + home, "TMPDIR=" + home, "TERM=dumb", "LC_ALL=C", "PATH=" + r.c.Bin + ":" + os.Getenv("PATH"),
 		fmt.Sprintf("T=%s-%d-%d", args[0], os.Getpid(), serial.Add(1)), fmt.Sprint("SCALE=", r.scale),
-		"DC_DIR=" + r.c.Dir, "DC_MOUNT=" + r.c.Mount(1),
+		"DC_DIR=" + r.c.Dir, "DC_MOUNT=" + r.c.Mount(1), "DOCS=" + docs,
 	}
 	for n := 1; n <= nodes; n++ {
 		env = append(env, "DC"+strconv.Itoa(n)+"="+r.c.Mount(n))
 	}
 	begin := time.Now()
-	err := play(home, env, ts.ReadFile(args[0]), r.c.resume)
+	err = play(home, env, ts.ReadFile(args[0]), r.c.resume)
 	ts.Logf("session %s took %v", args[0], time.Since(begin).Round(time.Millisecond))
 	if err != nil {
 		// The cause stands on both sides of the logs, since a long output may be cut in the middle.
