@@ -52,6 +52,10 @@ func runDataRollback(ctx context.Context, env *Env, _ any, args []string) error 
 	if i := slices.IndexFunc(after, func(name string) bool { return !slices.Contains(before, name) }); i >= 0 {
 		undo = after[i]
 	}
+	if len(before) > 0 {
+		fmt.Fprintf(env.Stderr, "dcctl: if this has repeated an unfinished rollback, the original state is in the "+
+			"snapshot of the first attempt; the latest of %d earlier ones is %s\n", len(before), before[len(before)-1])
+	}
 	if env.JSON {
 		return json.NewEncoder(env.Stdout).Encode(map[string]string{"dir": args[0], "snapshot": args[1], "undo": undo})
 	}

@@ -42,6 +42,9 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 		room, err = f.reserveClone(ctx, dir, plan.Growth)
 	}
 	defer room.releaseCounted(ctx)
+	if err == nil {
+		err = f.checkQuotasBelow(ctx, plan.Below)
+	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
@@ -56,6 +59,19 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 	if err != nil {
 		return dc.Errorf(dc.KindOf(err), "rollback", name, "it is unfinished, so run it again, or roll back to %s: %w",
 			undo.Name, err)
+	}
+	return nil
+}
+
+// checkQuotasBelow sees that the quotas of some directories have room now. It reserves none.
+func (f *FS) checkQuotasBelow(ctx context.Context, growth map[file.Ino]file.Amount) error {
+	for dir, need := range growth {
+		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		room, err := f.reserve(ctx, dir, []file.Ino{dir}, need)
+		cancel()
+		if room.release(); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -134,6 +134,9 @@ func (d *Data) putOwn(b *delivery) error {
 		return err
 	}
 	err := d.cfg.Store.Sync()
+	if err == nil { // its disk may have been lost before the sync
+		_, err = d.cfg.Store.Read(b.id, 0, nil)
+	}
 	if err == nil {
 		b.synced.Add(1)
 	}

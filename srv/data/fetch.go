@@ -97,7 +97,25 @@ func (b *Blocks) Fetch(ctx context.Context, q *dcpb.BlockFetchRequest) (*dcpb.Bl
 		}
 		out.Blocks = append(out.Blocks, x)
 	}
-	return out, b.store.Sync()
+	if err := b.store.Sync(); err != nil {
+		return nil, err
+	}
+	for i, f := range q.Blocks {
+		if id, err := file.ParseBlockID(f.Block); err == nil && out.Blocks[i].Kind == 0 {
+			if err := b.stillHere(id); err != nil {
+				out.Blocks[i].Kind, out.Blocks[i].Err = 1+int32(dc.KindOf(err)), err.Error()
+			}
+		}
+	}
+	return out, nil
+}
+
+// stillHere follows a sync, which says nothing of a disk that was lost before it.
+func (b *Blocks) stillHere(id file.BlockID) error {
+	if _, here := b.store.Size(id); !here {
+		return dc.Errorf(dc.Unavailable, "block.sync", id.String(), "the disk that took the block is lost")
+	}
+	return nil
 }
 
 // fetchOne sees to it that one block is here and good.

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -46,7 +47,7 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 		Block: id, Ino: file.Ino(q.Ino), Data: q.Data, Sums: q.Sums, Verify: true, Uncompressed: q.Uncompressed,
 	})
 	if err == nil && q.Sync {
-		err = b.store.Sync()
+		err = cmp.Or(b.store.Sync(), b.stillHere(id))
 	}
 	return &dcpb.BlockPutReply{Synced: q.Sync}, err
 }

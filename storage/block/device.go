@@ -214,15 +214,13 @@ func (d *device) slow(reading bool) bool {
 	return false
 }
 
-// lose ends the use of the disk. An error that a hung call returns later replaces errHung.
+// lose ends the use of the disk.
 func (d *device) lose(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.err == nil {
-		close(d.lost)
-	}
-	if d.err == nil || errors.Is(d.err, errHung) && !errors.Is(err, errClosed) {
 		d.err = err
+		close(d.lost)
 	}
 }
 
@@ -235,11 +233,11 @@ func (d *device) failure() error {
 // close waits for all calls, for as long as the disk hangs, and closes the files.
 func (d *device) close() (err error) {
 	d.lose(errClosed)
+	if why := d.failure(); d.store != nil && !errors.Is(why, errClosed) {
+		d.store.refuse(why) // by the time that its calls go on, its path may lead to another disk
+	}
 	d.running.Wait()
 	if d.store != nil {
-		if why := d.failure(); !errors.Is(why, errClosed) && !errors.Is(why, errHung) {
-			d.store.refuse(why) // no checkpoint is written to a disk that has failed or to the directory below it
-		}
 		err = d.store.Close()
 	}
 	if d.probe != nil {

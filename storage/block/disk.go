@@ -35,6 +35,7 @@ type disk struct {
 	dir      string
 	device   atomic.Pointer[device] // nil unless it works
 	draining atomic.Bool
+	late     atomic.Bool // the node has been running without it
 	untidy   atomic.Bool // it may have blocks that another disk has too
 
 	stop    context.CancelFunc
@@ -116,6 +117,9 @@ func (s *Set) watch(ctx context.Context, k *disk, create bool) {
 				s.cfg.Log.Info("a disk is back", "dir", k.dir)
 			}
 			k.device.Store(d)
+			if !first || k.late.Load() {
+				chans.Wake(s.losses)
+			}
 			s.tidyLater(k)
 			settle()
 			err = s.supervise(ctx, d)
@@ -134,8 +138,6 @@ func (s *Set) watch(ctx context.Context, k *disk, create bool) {
 			}
 			return
 		}
-		err = d.failure()
-		k.note(&k.err, err)
 		if !errors.Is(err, errMissing) && !errors.Is(err, errHung) || !retry.Sleep(ctx, probeTicks*s.cfg.Tick) {
 			return
 		}

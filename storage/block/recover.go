@@ -10,6 +10,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/fsync"
@@ -43,11 +46,10 @@ func (s *Store) load() error {
 		clear(s.index)
 		taken = nil
 	}
-	names, err := filepath.Glob(filepath.Join(s.cfg.Dir, "seg-*"))
+	names, err := s.segmentFiles()
 	if err != nil {
 		return err
 	}
-	slices.Sort(names)
 	for _, name := range names {
 		var n uint32
 		if _, err := fmt.Sscanf(filepath.Base(name), "seg-%08d", &n); err != nil {
@@ -66,13 +68,24 @@ func (s *Store) load() error {
 	return s.takeStock()
 }
 
+// segmentFiles lists the paths of the segments in order.
+func (s *Store) segmentFiles() (paths []string, err error) {
+	entries, err := os.ReadDir(s.cfg.Dir)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), "seg-") {
+			paths = append(paths, filepath.Join(s.cfg.Dir, e.Name()))
+		}
+	}
+	return paths, err
+}
+
 // loadIdentity reads the salt and counts this opening, durably, before any id is given out.
 func (s *Store) loadIdentity() error {
 	path := filepath.Join(s.cfg.Dir, identityName)
 	b, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		if old, _ := filepath.Glob(filepath.Join(s.cfg.Dir, "seg-*")); len(old) > 0 {
+		if old, _ := s.segmentFiles(); len(old) > 0 {
 			return fmt.Errorf("%s is missing, but %d segments exist: put the file back, or move the segments away",
 				path, len(old))
 		}
@@ -130,6 +143,8 @@ func (s *Store) scan(seg *segment) error {
 	if err != nil {
 		return err
 	}
+	// After a failed sync, the kernel can keep pages as clean that never reached the disk.
+	_ = onFile(seg.f, func(fd int) error { return unix.Fadvise(fd, seg.end, 0, unix.FADV_DONTNEED) }) // only advice
 	head := make([]byte, align)
 	last := seg.end
 	for at := seg.end; at < st.Size(); {

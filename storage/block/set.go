@@ -105,7 +105,7 @@ func (s *Set) Close() error {
 // Home is the store in the node's directory.
 func (s *Set) Home() *Store { return s.home }
 
-// Losses gets a value when blocks have left the node without a deletion.
+// Losses gets a value when blocks have left the node without a deletion, or have come back.
 func (s *Set) Losses() <-chan struct{} { return s.losses }
 
 // Damaged gets blocks that cannot be moved off a disk, because they cannot be read.
@@ -263,11 +263,14 @@ func (s *Set) place(b file.BlockPut) (*device, error) {
 		if i == len(targets)-1 {
 			kind = patientCall
 		}
-		switch err = t.device.put(kind, b); {
-		case err == nil:
-			if i > 0 || t.disk.draining.Load() { // an earlier disk may take it after all
+		// A put that was given up, or another of the same block, can leave a second copy.
+		stored := func() {
+			if found, _ := s.holders(b.Block); len(found) > 1 || t.disk.draining.Load() {
 				s.tidyLater(t.disk)
 			}
+		}
+		switch err = t.device.put(kind, b, stored); {
+		case err == nil:
 			return t.device, nil
 		case errors.Is(err, dc.Corrupt), errors.Is(err, dc.Invalid):
 			return nil, err
@@ -279,16 +282,21 @@ func (s *Set) place(b file.BlockPut) (*device, error) {
 	return nil, err
 }
 
-func (d *device) put(kind callKind, b file.BlockPut) error {
-	if d.home || len(b.Data) == 0 || len(b.Data) > maxBlock { // the last two are refused without I/O
-		return d.store.PutBlock(b)
+// put calls stored when the block is there, which may be after it has returned.
+func (d *device) put(kind callKind, b file.BlockPut, stored func()) error {
+	release := func() {}
+	if !d.home && len(b.Data) <= maxBlock {
+		own := Borrow(len(b.Data))
+		copy(*own, b.Data)
+		b.Data, b.Sums, release = *own, slices.Clone(b.Sums), func() { GiveBack(own) }
 	}
-	own := Borrow(len(b.Data))
-	copy(*own, b.Data)
-	b.Data, b.Sums = *own, slices.Clone(b.Sums)
 	return d.do(kind, func() error {
-		defer GiveBack(own)
-		return d.store.PutBlock(b)
+		defer release()
+		err := d.store.PutBlock(b)
+		if err == nil {
+			stored()
+		}
+		return err
 	})
 }
 
@@ -325,7 +333,7 @@ func (d *device) stats() Stats {
 	return d.store.lastStats()
 }
 
-// Sync is [Store.Sync]. It fails if a disk is lost while it has blocks to sync.
+// Sync is [Store.Sync]. It leaves out a disk that is lost already, so a caller must then see that its blocks are here.
 func (s *Set) Sync() error {
 	others := s.list()[1:]
 	errs := make([]error, len(others))
@@ -380,6 +388,7 @@ func (s *Set) Stats() (sum Stats) {
 	for _, k := range s.list() {
 		d := k.working()
 		if d == nil {
+			sum.DisksAway++
 			continue
 		}
 		st := d.stats()

@@ -97,6 +97,7 @@ func (s *Set) openDisks() error {
 		case <-k.settled:
 		case <-ctx.Done():
 			s.cfg.Log.Warn("a disk is not open yet, and the node starts without it", "dir", k.dir)
+			k.late.Store(true)
 			chans.Wake(s.losses)
 		}
 	}
@@ -189,7 +190,8 @@ func (s *Set) Add(ctx context.Context, dir string) error {
 		err = dc.Errorf(dc.Invalid, op, dir, "%v", err)
 	} else {
 		err = s.saveLocked(disks, slices.DeleteFunc(slices.Clone(s.removed), func(r string) bool { return r == dir }))
-		s.tidyLater(disks...)
+		chans.Wake(s.losses) // it may have brought blocks
+		s.tidyLater(k)
 	}
 	if err != nil && old == nil {
 		_ = k.close(ctx) // it holds nothing of value
@@ -239,7 +241,9 @@ func (s *Set) Remove(dir string, force bool) error {
 	switch state, _ := k.state(); {
 	case k == s.list()[0]:
 		return dc.Errorf(dc.Invalid, op, dir, "this is the node's own directory")
-	case !force && (state == DiskOK || state == DiskDraining || state == DiskOpening):
+	case !force && state == DiskOpening:
+		return dc.Errorf(dc.Busy, op, dir, "the disk is still being opened; if it hangs, use --force")
+	case !force && (state == DiskOK || state == DiskDraining):
 		return dc.Errorf(dc.Busy, op, dir, "the disk may hold blocks: drain it first")
 	}
 	rest := slices.DeleteFunc(slices.Clone(s.list()), func(o *disk) bool { return o == k })

@@ -29,7 +29,7 @@ type testSet struct {
 
 func newTestSet(t *testing.T) *testSet {
 	top := t.TempDir()
-	s := &testSet{t: t, a: top + "/a", b: top + "/b", want: map[file.BlockID][]byte{}}
+	s := &testSet{t: t, a: top + "/a[1]", b: top + "/b", want: map[file.BlockID][]byte{}}
 	s.cfg = SetConfig{Config: Config{Dir: top + "/node/blocks", Node: 7, ReserveBytes: 1}, Owner: "me"}
 	s.cfg.Disks = []string{s.a, s.b}
 	s.cfg.fdatasync = func(fd int) error {
@@ -137,12 +137,16 @@ func TestADiskThatIsAwayGetsNoNewStore(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.expect(s.a, DiskMissing)
 		<-s.Losses()
+		if away := s.Stats().DisksAway; away != 1 {
+			t.Errorf("%d disks count as away", away)
+		}
 		s.must(os.Remove(s.a)) // it is empty
 		s.must(os.Rename(s.a+"-away", s.a))
 		time.Sleep(time.Minute)
 		if s.expect(s.a, DiskOK); s.missing() > 0 {
 			t.Errorf("%d blocks are missing", s.missing())
 		}
+		<-s.Losses() // so that the blocks that were out of reach are looked at again
 		s.must(os.Rename(s.b, s.b+"-away"))
 		time.Sleep(time.Minute)
 		s.expect(s.b, DiskMissing)
@@ -221,6 +225,23 @@ func TestCallsOutliveADiskThatHangs(t *testing.T) {
 		time.Sleep(time.Minute)
 		if s.expect(s.a, DiskOK); s.missing() > 0 {
 			t.Errorf("%d blocks are missing", s.missing())
+		}
+	})
+}
+
+func TestPutsOfOneBlockAtOnceLeaveOneCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newTestSet(t)
+		time.Sleep(time.Minute)
+		for range 40 {
+			b := file.BlockPut{Block: s.NewID(), Data: []byte("twice")}
+			for range 2 { // both have found it absent
+				_, err := s.place(b)
+				s.must(err)
+			}
+		}
+		if time.Sleep(time.Minute); s.Stats().Blocks != 40 {
+			t.Errorf("there are %d copies of 40 blocks", s.Stats().Blocks)
 		}
 	})
 }

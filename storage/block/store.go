@@ -56,6 +56,8 @@ type Stats struct {
 	Bytes  int64 // taken by records
 	Free   int64 // that may still be written
 	Total  int64 // Free and everything written
+	// DisksAway is how many disks of a [Set] do not work. Their blocks are not counted.
+	DisksAway int
 }
 
 // Store keeps blocks. It is safe for concurrent use.

@@ -50,7 +50,8 @@ type Node struct {
 // Usage describes the store.
 func (n *Node) Usage() *dcpb.MetaStore {
 	s := n.Blocks.Stats()
-	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(s.Blocks)}
+	// A disk that is away may have the only copy of a block, so the node must not count as empty and be removed.
+	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(max(s.Blocks, s.DisksAway))}
 }
 
 // RefuseOlder sets whether release 0.11 refuses the store.

@@ -187,7 +187,10 @@ func (a *applier) linkFiles(ctx context.Context) error {
 	}
 	for old, names := range byFile {
 		a.running.Go(func() error {
-			same := a.links[old]
+			var same file.Ino
+			if a.links[old] {
+				same = old
+			}
 			for _, c := range names {
 				err := a.restore(ctx, c.change, c.dir, same)
 				if err == nil && same == 0 {

@@ -1,6 +1,6 @@
 // Package rollback returns a directory of /dc/data to one of its snapshots. [NewPlan] compares that snapshot with one
 // of the present state, and [Plan.Apply] makes the changes with ordinary calls, as the user who has asked. It keeps no
-// state in the cluster: after an interruption, the next plan finds what is left. See docs/design/snapshots.md#rollback.
+// state in the cluster: after an interruption, a new plan is made. See docs/design/snapshots.md#rollback.
 package rollback
 
 import (
@@ -27,16 +27,18 @@ type Plan struct {
 	// Growth is how much more the tree will count towards a quota.
 	Growth file.Amount
 
+	// Below has the same for each directory in the tree that has a quota.
+	Below map[file.Ino]file.Amount
+
 	service  Snapshots
 	progress *Progress
 	who      dc.Principal
 	old, now file.Snapshot
 	top      *change // nil if nothing differs
 	changes  int
-	gone     file.Amount
-	// links has, for each file of the old snapshot that has several names, the live file that they are to name. That is
-	// 0 until it has been copied.
-	links map[file.Ino]file.Ino
+	usages   []*usage // of the top, and of each directory with a quota that the comparison is in
+	// links has the files with several names that have not changed, to which lost names are linked again.
+	links map[file.Ino]bool
 }
 
 // A change is a name that is not as it was.
@@ -70,7 +72,8 @@ func (c *change) path() string {
 
 // NewPlan finds what leads from the snapshot now back to old. It refuses what the caller could not do, or not undo.
 func NewPlan(ctx context.Context, s Snapshots, old, now file.Snapshot, progress *Progress) (*Plan, error) {
-	p := &Plan{service: s, progress: progress, old: old, now: now, links: map[file.Ino]file.Ino{}}
+	p := &Plan{service: s, progress: progress, old: old, now: now, links: map[file.Ino]bool{}}
+	p.Below, p.usages = map[file.Ino]file.Amount{}, []*usage{newUsage()}
 	p.who, _ = dc.PrincipalOf(ctx)
 	was, err := s.InSnapshot(old.ID).Stat(ctx, old.Root)
 	if err != nil {
@@ -83,7 +86,7 @@ func NewPlan(ctx context.Context, s Snapshots, old, now file.Snapshot, progress 
 	if p.top, err = p.compare(ctx, nil, "", was, is); err != nil {
 		return nil, err
 	}
-	p.Growth = p.Growth.Minus(p.gone)
+	p.Growth = p.usages[0].growth()
 	progress.Changes.Store(int64(p.changes))
 	return p, nil
 }
@@ -99,7 +102,10 @@ func (p *Plan) compare(ctx context.Context, dir *change, name string, old, now f
 	c := &change{parent: dir, name: name, old: versionOf(old), now: versionOf(now)}
 	if !old.IsDir() && unchanged(old, now) {
 		if c.old.linked {
-			p.links[old.Ino] = now.Ino
+			p.links[old.Ino] = true
+			for _, u := range p.usages {
+				u.linked[old.Ino] = true
+			}
 		}
 		return nil, nil
 	}
@@ -112,6 +118,11 @@ func (p *Plan) compare(ctx context.Context, dir *change, name string, old, now f
 		if err := p.checkRemovable(ctx, c); err != nil {
 			return nil, err
 		}
+	}
+	if stays && dir != nil && (now.Settings.QuotaBytes > 0 || now.Settings.QuotaFiles > 0) {
+		u := newUsage()
+		p.usages = append(p.usages, u)
+		defer func() { p.Below[now.Ino], p.usages = u.growth(), p.usages[:len(p.usages)-1] }()
 	}
 	err := p.compareEntries(ctx, c)
 	switch {
@@ -127,7 +138,9 @@ func (p *Plan) compare(ctx context.Context, dir *change, name string, old, now f
 		return nil, refusal
 	}
 	if !stays {
-		p.count(c, old, now)
+		for _, u := range p.usages {
+			u.count(old, now)
+		}
 		p.simplify(c)
 	}
 	if p.changes++; p.changes > file.MaxRollbackChanges {
@@ -201,19 +214,28 @@ func (p *Plan) compareEntries(ctx context.Context, c *change) error {
 	}
 }
 
-func (p *Plan) count(c *change, old, now file.Attr) {
-	if _, known := p.links[old.Ino]; old.Ino != 0 && !known {
-		p.Growth = p.Growth.Plus(file.Amount{Bytes: old.Allocated, Files: 1})
-		if c.old.linked {
-			p.links[old.Ino] = 0
-		}
+// A usage is what the changes add to a quota and take off it.
+type usage struct {
+	added, gone file.Amount
+	linked      map[file.Ino]bool // files with several names that it has already
+}
+
+func newUsage() *usage { return &usage{linked: map[file.Ino]bool{}} }
+
+func (u *usage) growth() file.Amount { return u.added.Minus(u.gone) }
+
+func (u *usage) count(old, now file.Attr) {
+	if old.Ino != 0 && !u.linked[old.Ino] {
+		u.added = u.added.Plus(file.Amount{Bytes: old.Allocated, Files: 1})
+	}
+	if versionOf(old).linked {
+		u.linked[old.Ino] = true
+	}
+	if versionOf(now).linked { // it goes only with its last name
+		now.Allocated /= int64(now.Nlink)
 	}
 	if now.Ino != 0 {
-		names := int64(1)
-		if c.now.linked {
-			names = int64(now.Nlink)
-		}
-		p.gone = p.gone.Plus(file.Amount{Bytes: now.Allocated / names, Files: 1})
+		u.gone = u.gone.Plus(file.Amount{Bytes: now.Allocated, Files: 1})
 	}
 }
 
