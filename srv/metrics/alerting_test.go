@@ -285,6 +285,81 @@ func TestARuleThatFailsIsAnAlertAndEndsNothing(t *testing.T) {
 	})
 }
 
+// firingRules returns the files and severities of the alerts of that name.
+func firingRules(s *Service, name string) string {
+	var found []string
+	alerts, _, _ := s.Alerts(user)
+	for _, a := range alerts {
+		if a.Name == name {
+			found = append(found, a.Rule.File+" "+string(a.Severity))
+		}
+	}
+	return strings.Join(found, ", ")
+}
+
+func writeRules(t *testing.T, s *Service, who context.Context, name, rules string) {
+	t.Helper()
+	if err := s.RuleFile(name).Write(who, []byte("groups: [{name: g, rules: ["+rules+"]}]"), false); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAnAlertOutlastsTheRemovalOfARuleWithItsName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withAlerting(t)
+		const critical = "{alert: A, expr: vector(1), for: 1m, labels: {severity: critical}}"
+		writeRules(t, s, root, "f", "{alert: A, expr: vector(1)}, "+critical)
+		run(t, s)
+		pass(2 * time.Minute)
+		writeRules(t, s, root, "f", critical)
+		if pass(2 * DefaultInterval); firingRules(s, "A") != "f critical" {
+			t.Errorf("the alerts are %q", firingRules(s, "A"))
+		}
+	})
+}
+
+func TestAFailingRecordingRuleKeepsOnlyAlertsThatSelectIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withAlerting(t)
+		const alerts = `{alert: Selects, expr: 'a:b'}, {alert: Unrelated, expr: 'data:bytes'}, `
+		writeRules(t, s, user, "u", "{record: 'a:b', expr: vector(1)}")
+		writeRules(t, s, root, "f", alerts+"{record: 'data:bytes', expr: vector(1)}")
+		run(t, s)
+		pass(time.Minute)
+		if firingRules(s, "Selects") == "" || firingRules(s, "Unrelated") == "" {
+			t.Fatal("the alerts do not fire")
+		}
+		const twice = `vector(1) or label_replace(vector(1), "l", "x", "", "")`
+		writeRules(t, s, user, "u", "{record: 'a:b', expr: '"+twice+"', labels: {l: same}}")
+		writeRules(t, s, root, "f", alerts)
+		pass(10 * time.Minute)
+		if a, b := firingRules(s, "Selects"), firingRules(s, "Unrelated"); a == "" || b != "" {
+			t.Errorf("the alerts are %q and %q", a, b)
+		}
+	})
+}
+
+func TestAHiddenFileRunsOnceItIsRenamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withAlerting(t)
+		const temporary = ".f.Xa81Bc" // as rsync names it
+		writeRules(t, s, root, temporary, "{alert: A, expr: vector(1)}")
+		run(t, s)
+		if pass(time.Minute); firingRules(s, "A") != "" {
+			t.Error("the hidden file runs")
+		}
+		err := s.RuleFile(temporary).Rename(root, "f", true)
+		if pass(time.Minute); err != nil || firingRules(s, "A") != "f warning" {
+			t.Errorf("the alerts are %q, %v", firingRules(s, "A"), err)
+		}
+		for _, name := range []string{".", "..", ".f.swp", "-f"} {
+			if err := s.RuleFile(name).MayWrite(root); !errors.Is(err, dc.Invalid) {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	})
+}
+
 func TestABuiltInAlertEndsOnlyIfItsReporterCanTell(t *testing.T) {
 	n1, n2 := tree.Member{ID: 1, Name: "n1"}, tree.Member{ID: 2, Name: "n2"}
 	answer := func(n tree.Member, a *dcpb.MetricsAlert) tree.Answer[dcpb.MetricsAlertsReply] {

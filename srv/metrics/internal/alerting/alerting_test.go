@@ -135,6 +135,17 @@ func TestTheAlertsOfTwoEvaluatorsAllEnd(t *testing.T) {
 	}
 }
 
+func TestTheAlertsOfALongPartitionEnd(t *testing.T) {
+	l := newLedger(2)
+	l.find(finding{}, false, "node-down")
+	l.at = l.at.Add(2 * KeepEnded)
+	s := &Service{ledger: l.ledger, stepDown: func() {}}
+	s.yieldLocked()
+	if unknown := s.ledger.replace(&dcpb.AlertingState{ChangedMs: l.at.UnixMilli(), Author: 1}); len(unknown) != 1 {
+		t.Errorf("the evaluator that yields hands over %v", unknown)
+	}
+}
+
 func TestAlertsFollowAClockThatIsSetBack(t *testing.T) {
 	l := newLedger(1)
 	l.find(finding{}, false, "a")
@@ -185,7 +196,7 @@ func TestAnAlertIsOneLineWithThreeWordsFirst(t *testing.T) {
 }
 
 func TestReceivers(t *testing.T) {
-	got, err := parseReceivers([]byte("# pager\nalertmanager http://u:p@am:9093/prefix/\n\n" +
+	got, err := parseReceivers([]byte("\ufeff# pager\r\nalertmanager http://u:p@am:9093/prefix/\r\n\n" +
 		"webhook https://h/x?k=1 # chat\nalertmanager http://u:p@am:9093/prefix/api/v2/alerts\n"))
 	if err != nil || len(got) != 2 || got[0].url != "http://u:p@am:9093/prefix/api/v2/alerts" || got[1].line != 4 {
 		t.Errorf("got %v, %v", got, err)

@@ -71,6 +71,7 @@ func (s *Service) yieldLocked() {
 	if s.stepDown != nil {
 		s.stepDown()
 		s.stepDown, s.heard = nil, time.Now()
+		s.ledger.stamp() // or, after a quiet day, its alerts would be too old to hand over
 	}
 }
 

@@ -32,7 +32,11 @@ const (
 	changeTimeout = dc.OpTimeout - 3*time.Second
 )
 
-var fileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$`)
+var (
+	fileName = regexp.MustCompile(`^\.?[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$`)
+	// swapName is that of Vim's swap files. Vim puts one elsewhere only if it cannot be created.
+	swapName = regexp.MustCompile(`^\..*\.sw[a-z]$`)
+)
 
 type (
 	request = dcpb.AlertingFilesRequest
@@ -150,9 +154,9 @@ func (s *Service) authorize(who dc.Principal, req *request) error {
 		names = append(names, req.NewName)
 	}
 	for _, name := range names {
-		if !fileName.MatchString(name) {
+		if !fileName.MatchString(name) || swapName.MatchString(name) {
 			return dc.Errorf(dc.Invalid, "", "", "invalid name %.140q: use up to 128 letters, digits, dots, dashes "+
-				"and underscores, and no dot or dash first", name)
+				"and underscores, with no dash first, and not that of a swap file", name)
 		}
 		if err := s.env.Authorize(who, dc.VerbWrite, rulesPath+"/"+name); err != nil {
 			return err

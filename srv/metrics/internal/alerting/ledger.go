@@ -51,6 +51,11 @@ func outerLabels(a *dcpb.AlertingAlert) map[string]string {
 	return outer
 }
 
+// sameToReceivers tells whether two alerts have the same outer labels.
+func sameToReceivers(a, b *dcpb.AlertingAlert) bool {
+	return a.Admin == b.Admin && (a.Admin || a.Owner == b.Owner) && maps.Equal(a.Labels, b.Labels)
+}
+
 func (l *ledger) stamp() int64 {
 	l.changed = max(l.now().UnixMilli(), l.changed+1)
 	return l.changed
@@ -124,6 +129,11 @@ func (l *ledger) miss(a *dcpb.AlertingAlert, f finding, receivers []receiver) {
 // end notes which receivers have to learn of it. One that is added later does not.
 func (l *ledger) end(a *dcpb.AlertingAlert, receivers []receiver) {
 	a.EndedMs = max(l.eventTime(), a.FiredMs+1)
+	if slices.ContainsFunc(l.alerts, func(twin *dcpb.AlertingAlert) bool {
+		return isFiring(twin) && (twin.Rule != a.Rule || twin.File != a.File) && sameToReceivers(twin, a)
+	}) {
+		receivers = nil // they cannot tell it from the alert of the other rule, which goes on
+	}
 	told := map[string]dcpb.AlertingAlert_Told{}
 	for _, r := range receivers {
 		told[r.id] = a.Told[r.id]

@@ -37,7 +37,7 @@ func parseReceivers(text []byte) (receivers []receiver, _ error) {
 		return nil, dc.Errorf(dc.TooLarge, "", "", "the file exceeds the limit of %d bytes", MaxNotifyBytes)
 	}
 	for i, line := range strings.Split(string(text), "\n") {
-		words := strings.Fields(line)
+		words := strings.Fields(strings.TrimPrefix(line, "\ufeff"))
 		if comment := slices.IndexFunc(words, func(w string) bool { return w[0] == '#' }); comment >= 0 {
 			words = words[:comment]
 		}

@@ -106,6 +106,9 @@ func (r *rounds) load(config *dcpb.AlertingConfig) {
 	r.files = nil
 	exists := map[ruleID]bool{}
 	for _, stored := range config.Rules {
+		if strings.HasPrefix(stored.Name, ".") { // a temporary file of rsync or an editor
+			continue
+		}
 		f := old[stored.Name]
 		if f == nil || f.ChangedMs != stored.ChangedMs {
 			f = r.parse(stored)
@@ -277,9 +280,7 @@ func (t *turn) evaluate(ctx context.Context, f *runningFile, r *runningRule) (sa
 	if r.Alert != "" {
 		t.s.edit(func(l *ledger) { limit = l.room(f.Name, r.Key, t.owner) })
 	}
-	r.lacks = slices.ContainsFunc(t.doubtful, func(name string) bool {
-		return name != r.Record && strings.Contains(r.Expr, name)
-	})
+	r.lacks = r.BuildsOn(t.doubtful)
 	results, err := r.Evaluate(ctx, t.at, func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
 		vector, partial, err := t.session.Query(ctx, expr, at)
 		r.lacks = r.lacks || partial

@@ -158,20 +158,43 @@ func (s *Service) send(ctx context.Context, r receiver, wake <-chan struct{}) {
 	}
 }
 
-// deliver sends events in order. A request has only starts or only ends.
-func (s *Service) deliver(ctx context.Context, client *http.Client, r receiver, events []event) error {
-	for len(events) > 0 {
+// deliver sends events in order. A request has only starts or only ends. If the receiver refuses what one holds, the
+// requests get smaller, and an alert that is refused alone holds up only its own later events.
+func (s *Service) deliver(ctx context.Context, client *http.Client, r receiver, events []event) (refusal error) {
+	for batch := MaxBatch; len(events) > 0; {
 		n := 1
-		for n < min(len(events), MaxBatch) && events[n].told == events[0].told {
+		for n < min(len(events), batch) && events[n].told == events[0].told {
 			n++
 		}
-		if err := post(ctx, client, r.url, s.message(r, events[:n])); err != nil {
+		switch err := post(ctx, client, r.url, s.message(r, events[:n])); {
+		case err == nil:
+			s.edit(func(l *ledger) { l.tell(r.id, events[:n]) })
+			events = events[n:]
+		case !refusesContent(err):
 			return err
+		case n > 1:
+			batch = n / 2
+		default:
+			refused := events[0].alert
+			events = slices.DeleteFunc(events, func(e event) bool { return sameToReceivers(e.alert, refused) })
+			refusal = err
 		}
-		s.edit(func(l *ledger) { l.tell(r.id, events[:n]) })
-		events = events[n:]
 	}
-	return nil
+	return refusal
+}
+
+// A statusError is an HTTP status other than 2xx.
+type statusError int
+
+func (e statusError) Error() string {
+	return fmt.Sprintf("it answers %d %s", int(e), http.StatusText(int(e)))
+}
+
+// refusesContent tells whether a request with other alerts may succeed.
+func refusesContent(err error) bool {
+	status, _ := errors.AsType[statusError](err)
+	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
+		status == http.StatusUnprocessableEntity
 }
 
 // tell notes that a receiver has taken events.
@@ -205,7 +228,7 @@ func post(ctx context.Context, client *http.Client, address string, body []byte)
 	defer resp.Body.Close()
 	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // so that the server does not see a reset
 	if resp.StatusCode/100 != 2 {
-		return fmt.Errorf("it answers %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+		return statusError(resp.StatusCode)
 	}
 	return nil
 }

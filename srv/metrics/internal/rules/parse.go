@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 	"gopkg.in/yaml.v3"
@@ -48,7 +49,7 @@ type Options struct {
 // A Rule is an alerting or a recording rule, with the settings of its group.
 type Rule struct {
 	Alert, Record string // one of them is set
-	// Key is unique in the file, and stays the same when the rule's expression or settings are edited.
+	// Key is unique in the file. As in Prometheus, it follows the rule's group, name and labels, and no other edit.
 	Key  string
 	Line int
 	Expr string
@@ -63,6 +64,18 @@ type Rule struct {
 
 // Name is that of the alert or of the recorded series.
 func (r *Rule) Name() string { return r.Alert + r.Record }
+
+// BuildsOn tells whether the expression selects one of these recorded series, other than the rule's own.
+func (r *Rule) BuildsOn(names []string) bool {
+	if len(names) == 0 {
+		return false
+	}
+	expr, _ := newParser().ParseExpr(r.Expr) // Parse has checked it
+	return slices.ContainsFunc(slices.Concat(parser.ExtractSelectors(expr)...), func(m *labels.Matcher) bool {
+		return m.Name == model.MetricNameLabel && (m.Type == labels.MatchEqual || m.Type == labels.MatchRegexp) &&
+			slices.ContainsFunc(names, func(name string) bool { return name != r.Record && m.Matches(name) })
+	})
+}
 
 // Recordable tells whether a series of that name can be the result of a rule.
 func Recordable(name string) bool {
@@ -154,12 +167,16 @@ func (p *fileParser) file(text []byte) error {
 	} else if err != nil {
 		return yamlError(err, 1)
 	}
-	var second yaml.Node
-	switch err := decoder.Decode(&second); {
-	case err != nil && !errors.Is(err, io.EOF):
-		return yamlError(err, 1)
-	case err == nil && second.Content[0].Tag != "!!null":
-		return errorAt(second.Line, "a second YAML document is not supported; put it into a file of its own")
+	for {
+		var next yaml.Node
+		if err := decoder.Decode(&next); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return yamlError(err, 1)
+		}
+		if next.Content[0].Tag != "!!null" {
+			return errorAt(next.Line, "a second YAML document is not supported; put it into a file of its own")
+		}
 	}
 	for i := range file.Groups {
 		if err := p.group(&file.Groups[i]); err != nil {
@@ -226,8 +243,9 @@ func (p *fileParser) group(node *yaml.Node) error {
 		if err != nil {
 			return err
 		}
-		named[r.Name()]++
-		r.Key = fmt.Sprintf("%q %q %d", g.Name, r.Name(), named[r.Name()])
+		id := fmt.Sprintf("%q %q %x", g.Name, r.Name(), model.LabelsToSignature(r.labels))
+		named[id]++
+		r.Key = fmt.Sprint(id, " ", named[id])
 		p.rules, p.lines[g.Name] = append(p.rules, r), append(p.lines[g.Name], r.Line)
 	}
 	return nil

@@ -34,6 +34,7 @@ var refusals = map[string]string{
 	start + "- rules: []\n":                       "line 6: a group needs a name",
 	start + "  -\n":                               "line 6: a rule needs",
 	start + "---\ngroups: []\n":                   "line 6: a second YAML document is not supported",
+	start + "---\n---\ngroups: []\n":              "line 7: a second YAML document is not supported",
 	start + "  - alert: B\n":                      "line 6: expr of B: there is none",
 	start + "  - alert: B\n    expr: sum(up\n":    "line 7: expr of B: 1:7: parse error",
 	start + "  - alert: B\n    expr: up[5m]\n":    "line 7: expr of B: a rule needs an instant vector",
@@ -64,6 +65,16 @@ func TestAliasesCountAsWrittenOut(t *testing.T) {
 	text := start + "  - &r {alert: B, expr: '" + strings.Repeat(" ", 8000) + "up'}\n" + strings.Repeat("  - *r\n", 200)
 	if _, err := Parse([]byte(text), anything); err == nil || !strings.Contains(err.Error(), "aliases written out") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestFilesOfOtherSystemsGiveTheSameRules(t *testing.T) {
+	windows := strings.ReplaceAll(start, "\n", "\r\n")
+	for _, text := range []string{windows, "\ufeff" + windows, "\ufeff---\n" + start, strings.TrimSpace(start)} {
+		got, err := Parse([]byte(text), anything)
+		if err = errors.Join(err, CheckStart([]byte(text))); err != nil || len(got) != 1 || got[0].Expr != "up" {
+			t.Errorf("%q gives %v, %v", text, got, err)
+		}
 	}
 }
 
