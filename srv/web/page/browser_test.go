@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/web"
 	"missingos/tests/browser"
 )
@@ -144,6 +146,27 @@ func TestInABrowserSigningInHidingAndFailures(t *testing.T) {
 		if !strings.Contains(problem, "Failed to load resource") { // the wrong token, and the closed listener
 			t.Error(problem)
 		}
+	}
+}
+
+func TestInABrowserStorageSaysWhatItDoesNotKnow(t *testing.T) {
+	f := &fake{nodes: 3, rules: policy.New(false, []policy.Rule{
+		{Line: 1, Deny: true, UIDs: []uint32{web.Nobody}, Verbs: []dc.Verb{dc.VerbRead}, Path: "metrics/nodes/n2"},
+	}, nil)}
+	b, _, origin := open(t, f)
+	f.noQuorum.Store(true)
+	b.Open(origin + "/#/storage")
+	const hidden = "The policy hides the metrics of some nodes"
+	for _, c := range []struct{ panel, want string }{
+		{"space", hidden}, {"space", "/dc/data\nUnknown"}, {"disks", "No answer from n3"},
+	} {
+		got := b.Eval("document.querySelector(%s).innerText", "[data-source="+c.panel+"]")
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%s lacks %q:\n%s", c.panel, c.want, got)
+		}
+	}
+	if b.SignIn(token); strings.Contains(b.Text(), hidden) {
+		t.Error("root is told of a rule for another user")
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs"
@@ -27,6 +28,7 @@ const traceID = "0123456789abcdef0123456789abcdef"
 // fake is a cluster in which every text that a user can choose is hostile.
 type fake struct {
 	nodes, jobs int
+	rules       *policy.Rules
 	noQuorum    atomic.Bool
 	statusCalls atomic.Int32
 
@@ -41,7 +43,7 @@ func (f *fake) sources() Sources {
 	return Sources{
 		Cluster: "c0ffee", Node: "n1", Version: "1.0", HasToken: true, Now: time.Now,
 		Status: f.status, KnownStatus: f.knownStatus, Size: func() int { return f.nodes },
-		Down: func(n dc.NodeID) bool { return n == 2 },
+		Down: func(n dc.NodeID) bool { return n == 2 }, Rules: func() *policy.Rules { return f.rules },
 		Jobs: fakeJobs{f}, Processes: f, Metrics: f, Logs: f, Traces: f, Storage: f,
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
@@ -61,6 +62,8 @@ type treeRow struct {
 	Free  *int64  `json:"free,omitempty"`
 	// Partial says that some group of /dc/data did not answer.
 	Partial bool `json:"partial,omitempty"`
+	// Unknown says that there are no figures, because they did not come in time.
+	Unknown bool `json:"unknown,omitempty"`
 }
 
 type space struct {
@@ -69,6 +72,8 @@ type space struct {
 	BackupMs *int64  `json:"backup"`
 	AgeMs    int64   `json:"age"` // of that backup
 	Missing  missing `json:"missing"`
+	// Hidden says that the policy hides the metrics of some nodes, and with them those of the groups that they lead.
+	Hidden bool `json:"hidden"`
 }
 
 // space sums up the trees that the caller may read.
@@ -80,12 +85,14 @@ func (p *page) space(ctx context.Context, _ url.Values) (s space, err error) {
 		data, err := p.Storage.Space(asking)
 		s.Trees = append(s.Trees, treeRow{
 			Tree: "data", Bytes: float64(data.Used), Items: float64(data.Inodes), Free: &data.Free,
-			Partial: err != nil || data.Silent > 0,
+			Partial: data.Silent > 0, Unknown: err != nil,
 		})
 	}
 	if !p.mayRead(ctx, "metrics/query") {
 		return s, nil
 	}
+	who, _ := dc.PrincipalOf(ctx)
+	s.Hidden = p.Rules != nil && !p.Rules().Decide(policy.Unnarrowed(who), dc.VerbRead, "metrics/nodes", true).Allow
 	sums := map[string]*treeRow{"kv": {Tree: "kv"}, "topics": {Tree: "topics"}}
 	const names = "dc_table_(rows|bytes)|dc_topic_(messages|bytes)|dc_backup_last_timestamp_seconds"
 	s.Missing, err = p.samples(ctx, names, func(labels map[string]string, value float64) {

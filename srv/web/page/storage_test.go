@@ -34,6 +34,7 @@ func (f *fake) stored(expr string) (r metrics.Result) {
 		add("dc_store_free_bytes", 300*dc.GiB, "node", node, "dir", "/var/lib/dc")
 		add("dc_backup_last_timestamp_seconds", float64(i), "node", node)
 	}
+	r.Missing = f.missing()
 	add("dc_store_failed", 1, "node", "n3", "dir", hostile)
 	for _, group := range []string{"0", "1"} {
 		for i, name := range []string{"private", hostile, "large"} {
@@ -48,7 +49,7 @@ func (f *fake) stored(expr string) (r metrics.Result) {
 }
 
 func (f *fake) Space(context.Context) (file.Space, error) {
-	return file.Space{Used: 500 * dc.GiB, Free: 300 * dc.GiB, Inodes: 1234}, nil
+	return file.Space{Used: 500 * dc.GiB, Free: 300 * dc.GiB, Inodes: 1234}, f.quorum()
 }
 
 func (f *fake) MayEnter(_ context.Context, _, name string) error {

@@ -9,8 +9,9 @@ const oldBackup = 2 * 86400_000; // as for `dcctl doctor`
 
 function treeTile(t) {
   const detail = [plural(t.items, units[t.tree]), t.free !== undefined && `${bytes(t.free)} free`];
-  return el('div.tile', el('span.muted', '/dc/' + t.tree), el('strong', bytes(t.bytes)),
-    el('span.muted', t.partial ? 'Some groups do not answer, so this may be old' : detail.filter(Boolean).join(', ')));
+  const [value, remark] = t.unknown ? ['Unknown', 'The nodes did not answer in time']
+    : [bytes(t.bytes), t.partial ? 'Some groups do not answer, so this may be old' : detail.filter(Boolean).join(', ')];
+  return el('div.tile', el('span.muted', '/dc/' + t.tree), el('strong', value), el('span.muted', remark));
 }
 
 function backupTile({ backup, age }) {
@@ -23,6 +24,8 @@ function backupTile({ backup, age }) {
 function space(data) {
   return [
     missingNotice(data.missing),
+    data.hidden && notice('info', 'The policy hides the metrics of some nodes from you. Their disks, and the parts ' +
+      'of tables and topics that they lead, are left out.'),
     el('div.tiles', data.trees.map(treeTile), data.backup !== null && backupTile(data)),
   ];
 }
@@ -69,6 +72,7 @@ export function storageView(params) {
   const list = ([title, none, columns]) => panel({
     title, source: title.toLowerCase(), params, every: 10,
     render: data => [
+      title === 'Disks' && missingNotice(data.missing), // without a quorum, a session gets only this list
       data.rows.length ? table(title, columns, data.rows) : empty(params.q ? 'None matches.' : none),
       data.more && notice('info', 'There are more. Search to see them.'),
     ],
