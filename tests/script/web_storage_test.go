@@ -92,7 +92,7 @@ func TestWebStorageAndCommands(t *testing.T) {
 		t.Errorf("a request of another site was %s", got)
 	}
 	b.Eval(post+"mode: 'no-cors'}).then(() => 1, () => 0)", origin+"/ui/control")
-	b.Eval("document.forms[0].submit()")
+	b.Leave("document.forms[0].submit()")
 	b.WaitText("requests from pages of other origins are refused")
 	if acts := c.shell(t, "grep -c ' stop /dc/jobs/web' auth/audit || true"); acts != "0" {
 		t.Errorf("%s commands to stop have arrived", acts)

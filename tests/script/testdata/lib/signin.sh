@@ -13,11 +13,22 @@ signin() {
 		jq -r .token answer > "$1.token" || { cat answer; return 1; }
 }
 
-# get NAME NODE PATH [OPTION...] asks with the token in NAME.token.
-get() { curl -sS -H "Authorization: Bearer $(cat "$1.token")" "$(dcctl local web "$2")$3" "${@:4}"; }
+# once NAME NODE PATH [OPTION...] asks with the token in NAME.token.
+once() { curl -sS -H "Authorization: Bearer $(cat "$1.token")" "$(dcctl local web "$2")$3" "${@:4}"; }
+
+# get is once, but asks again if a busy machine has kept the node from confirming the session, or a read from its
+# quorum. It never repeats a command that may have taken effect.
+get() {
+	local end=$((SECONDS + ${PATIENCE:-180})) status
+	while status=$(once "$@" -o got -w '%{http_code}') || return; [ $SECONDS -lt $end ]; do
+		[ "$status" = 503 ] || { [ $# = 3 ] && grep -q '"kind":"unavailable"' got; } || break
+		sleep 0.2
+	done
+	cat got
+}
 
 # shows TEXT NAME NODE PATH succeeds if the answer contains the text.
-shows() { get "${@:2}" > answer && grep -qF -- "$1" answer; }
+shows() { once "${@:2}" > answer && grep -qF -- "$1" answer; }
 
 # browse ARGUMENT... is curl with the provider's cookies. The page goes to page.html, and its address to the output.
 browse() { curl -sS -L -b cookies -c cookies -o page.html -w '%{url_effective}' "$@"; }
