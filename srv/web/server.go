@@ -63,6 +63,19 @@ type Server struct {
 	rootSlots, userSlots, nobodySlots *semaphore.Weighted
 }
 
+type lifeKey struct{}
+
+// Detach gives a request a context that lasts when its caller goes away, but ends with Close and after a timeout.
+func Detach(request context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), timeout)
+	life, ok := request.Value(lifeKey{}).(context.Context)
+	if !ok {
+		return ctx, cancel
+	}
+	stop := context.AfterFunc(life, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
 // Listen opens the listener. Connections wait until Serve is called.
 func Listen(cfg Config, site Site) (*Server, error) {
 	lis, err := cfg.listen()
@@ -85,7 +98,7 @@ func Listen(cfg Config, site Site) (*Server, error) {
 	}
 	s.http = &http.Server{
 		Handler:           s.routes(),
-		BaseContext:       func(net.Listener) context.Context { return ctx },
+		BaseContext:       func(net.Listener) context.Context { return context.WithValue(ctx, lifeKey{}, ctx) },
 		ConnContext:       s.conns.add,
 		ConnState:         s.conns.changed,
 		ReadHeaderTimeout: headerTimeout,

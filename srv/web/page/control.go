@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/srv/web"
 )
 
 // maxControlBytes bounds the body of a command.
@@ -19,6 +20,9 @@ var verbs = map[string]work.Control_Verb{
 	"stop": work.Control_STOP, "restart": work.Control_RESTART,
 	"scale": work.Control_SCALE, "rollback": work.Control_ROLLBACK,
 }
+
+var errNoOutcome error = dc.Errorf(dc.Unavailable, "", "",
+	"no leader answered in time, so the command may or may not take effect")
 
 func ctlPath(job string) string { return "jobs/" + job + "/ctl" }
 
@@ -69,17 +73,17 @@ func (p *page) control(ctx context.Context, form url.Values) (line string, err e
 		line += " " + strconv.Itoa(int(n))
 	}
 	// A caller who goes away must not leave the outcome, and so the audit, open.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+	ctx, cancel := web.Detach(ctx, dc.OpTimeout)
 	defer cancel()
 	who, _ := dc.PrincipalOf(ctx)
 	result := "ok"
 	if err = p.writeCtl(ctx, who, name, &work.Control{Verb: verb, Number: n}); err != nil {
+		if dc.KindOf(err) == dc.Unavailable || ctx.Err() != nil {
+			err = errNoOutcome
+		}
 		result = err.Error()
 	}
 	p.Audit(dc.AuditEvent{Who: who, Act: line, Path: ctlPath(name), Result: result})
-	if dc.KindOf(err) == dc.Unavailable {
-		err = dc.Errorf(dc.Unavailable, "", "", "no leader answered in time, so the command may or may not take effect")
-	}
 	return line, err
 }
 
