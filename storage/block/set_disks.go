@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"slices"
@@ -27,6 +28,32 @@ type diskList struct {
 	HomeDraining bool         `json:"home_draining,omitempty"`
 	Disks        []listedDisk `json:"disks,omitempty"`
 	Removed      []string     `json:"removed,omitempty"`
+	Sum          string       `json:"sum,omitempty"`
+}
+
+// sum is the checksum of all other fields.
+func (l diskList) sum() string {
+	l.Sum = ""
+	b, _ := json.Marshal(l) // it has only strings and booleans
+	return fmt.Sprintf("%08x", crc32.Checksum(b, castagnoli))
+}
+
+func loadList(path string) (list diskList, _ error) {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return list, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &list)
+	}
+	if err == nil && list.Sum != "" && list.Sum != list.sum() {
+		err = errors.New("it does not match its checksum")
+	}
+	if err != nil {
+		return list, dc.Errorf(dc.Corrupt, "load the list of disks", path,
+			`%w: the file was edited or is damaged; check its content and delete the field "sum"`, err)
+	}
+	return list, nil
 }
 
 type listedDisk struct {
@@ -75,12 +102,8 @@ func (s *Set) openDisks() error {
 		return err
 	}
 	own.device.Store(d)
-	var list diskList
-	if b, err := os.ReadFile(s.listPath()); err == nil {
-		if err := json.Unmarshal(b, &list); err != nil {
-			return fmt.Errorf("%s is damaged: %w", s.listPath(), err)
-		}
-	} else if !errors.Is(err, os.ErrNotExist) {
+	list, err := loadList(s.listPath())
+	if err != nil {
 		return err
 	}
 	s.removed = list.Removed
@@ -136,6 +159,7 @@ func (s *Set) saveLocked(disks []*disk, removed []string) error {
 	for _, k := range disks[1:] {
 		list.Disks = append(list.Disks, listedDisk{Dir: k.dir, Draining: k.draining.Load()})
 	}
+	list.Sum = list.sum()
 	b, err := json.MarshalIndent(list, "", "\t")
 	if err == nil {
 		err = fsync.WriteFile(s.listPath(), append(b, '\n'))

@@ -246,6 +246,16 @@ func TestPutsOfOneBlockAtOnceLeaveOneCopy(t *testing.T) {
 	})
 }
 
+func TestADamagedListForgetsNoDisk(t *testing.T) {
+	s := newTestSet(t)
+	text, err := os.ReadFile(s.listPath())
+	s.must(err)
+	s.must(os.WriteFile(s.listPath(), bytes.Replace(text, []byte(`"disks"`), []byte(`"dishs"`), 1), 0o600))
+	if _, err := loadList(s.listPath()); !errors.Is(err, dc.Corrupt) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestOtherDisksStayEmptyUntilTheyAreAllowed(t *testing.T) {
 	top := t.TempDir()
 	s, err := OpenSet(SetConfig{
