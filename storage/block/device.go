@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,8 @@ import (
 
 // Times are counted in ticks, so that a pause of the process or the machine is not taken for a disk that hangs.
 const (
+	tickEvery = time.Second
+
 	slowTicks  = 2  // after which a read or a put is given up if it has somewhere else to go
 	hungTicks  = 30 // after which the disk is given up
 	probeTicks = 10

@@ -138,7 +138,7 @@ func (s *Set) watch(ctx context.Context, k *disk, create bool) {
 			}
 			return
 		}
-		if !errors.Is(err, errMissing) && !errors.Is(err, errHung) || !retry.Sleep(ctx, probeTicks*s.cfg.Tick) {
+		if !errors.Is(err, errMissing) && !errors.Is(err, errHung) || !retry.Sleep(ctx, probeTicks*tickEvery) {
 			return
 		}
 	}
@@ -157,7 +157,7 @@ func (s *Set) openDevice(d *device, create bool) error {
 
 // supervise times the calls of a device and probes it, and returns why it is lost.
 func (s *Set) supervise(ctx context.Context, d *device) error {
-	tick := time.NewTicker(s.cfg.Tick)
+	tick := time.NewTicker(tickEvery)
 	defer tick.Stop()
 	var busy atomic.Bool
 	for ticks := 1; ; ticks++ {

@@ -32,8 +32,6 @@ type SetConfig struct {
 	Idle bool
 	// OpenWait is how long OpenSet waits for the disks. One that takes longer joins later. Default 10 s.
 	OpenWait time.Duration
-	// Tick is the unit of all other times. Default 1 s.
-	Tick time.Duration
 }
 
 // Owner is the [SetConfig.Owner] of a node.
@@ -62,7 +60,7 @@ type Set struct {
 
 // OpenSet opens the store in cfg.Dir, which must work, and those of the other disks, which need not.
 func OpenSet(cfg SetConfig) (*Set, error) {
-	cfg.Tick, cfg.OpenWait = cmp.Or(cfg.Tick, time.Second), cmp.Or(cfg.OpenWait, 10*time.Second)
+	cfg.OpenWait = cmp.Or(cfg.OpenWait, 10*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	home, err := Open(cfg.Config)
 	if err != nil {
@@ -87,7 +85,7 @@ func OpenSet(cfg SetConfig) (*Set, error) {
 // Close closes all stores. It waits only a few seconds for a disk that hangs, which is no error.
 func (s *Set) Close() error {
 	s.stop()
-	ctx, cancel := context.WithTimeout(context.Background(), closeTicks*s.cfg.Tick)
+	ctx, cancel := context.WithTimeout(context.Background(), closeTicks*tickEvery)
 	defer cancel()
 	others := s.list()[1:]
 	for _, k := range others {

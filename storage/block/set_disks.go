@@ -134,7 +134,7 @@ func (s *Set) addNamed() error {
 		case slices.Contains(s.removed, dir):
 			s.cfg.Log.Warn("--store names a disk that was removed; `dcctl disk add` uses it again", "dir", dir)
 		case s.find(dir) == nil:
-			ctx, cancel := context.WithTimeout(context.Background(), hungTicks*s.cfg.Tick)
+			ctx, cancel := context.WithTimeout(context.Background(), hungTicks*tickEvery)
 			err := s.Add(ctx, dir)
 			if cancel(); err != nil {
 				return err
@@ -275,7 +275,7 @@ func (s *Set) Remove(dir string, force bool) error {
 		return err
 	}
 	chans.Wake(s.losses)
-	ctx, cancel := context.WithTimeout(context.Background(), closeTicks*s.cfg.Tick)
+	ctx, cancel := context.WithTimeout(context.Background(), closeTicks*tickEvery)
 	defer cancel()
 	_ = k.close(ctx) // one that hangs is closed when it answers
 	return nil

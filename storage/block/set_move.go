@@ -46,11 +46,11 @@ func (s *Set) move(ctx context.Context) {
 			err := s.tidy(ctx, k, d)
 			if k.note(&k.drainErr, err); err != nil {
 				k.untidy.Store(true)
-				again = time.After(probeTicks * s.cfg.Tick)
+				again = time.After(probeTicks * tickEvery)
 			}
 		}
 		// A pass reads the whole index, and a disk that is full or slow can ask for one with every put.
-		retry.Sleep(ctx, min(10*time.Since(began), probeTicks*s.cfg.Tick))
+		retry.Sleep(ctx, min(10*time.Since(began), probeTicks*tickEvery))
 	}
 }
 
