@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/pathname"
 	"missingos/srv/tree"
 	"missingos/storage/block"
 )
@@ -67,7 +68,7 @@ func checkOutside(dir, mount string) error {
 				at = resolved
 			}
 		}
-		if at == mount || strings.HasPrefix(at, mount+"/") {
+		if _, inside := pathname.Below(mount, at); inside {
 			return fmt.Errorf("it is inside %s, and must be on a local disk", mount)
 		}
 	}
