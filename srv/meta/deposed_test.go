@@ -3,6 +3,7 @@ package meta
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -49,6 +50,35 @@ func TestALeaderIsNotShownOnceAMajorityIsInALaterTerm(t *testing.T) {
 		}
 		if g := reports(map[dc.NodeID][3][2]uint64{1: leading, 2: electing, 3: electing}).groups[0]; g.leader != 0 {
 			t.Errorf("with two voters in a later term, the leader is %v", g.leader)
+		}
+	})
+}
+
+// A recovery has begun the group anew on node 1, in a lower term than its lost leader had.
+func TestTheLastHeartbeatOfALostLeaderDestroysNoReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startFleet(t, 4)
+		lost := &command.MetaGroup{Name: "data/1", Kind: dc.KindData, Want: 3, Nodes: []uint64{2, 3, 4}}
+		f.do(&command.MetaCommand{Op: &command.MetaCommand_AddGroup{AddGroup: lost}})
+		f.run(time.Second)
+		var g uint64
+		for id, known := range f.service.term.groups {
+			if known.name == lost.Name {
+				g = uint64(id)
+			}
+		}
+		leads := func(n, term uint64) *dcpb.MetaHeartbeatRequest {
+			alone := []*dcpb.MetaMember{{Node: n, Voter: true}}
+			r := &dcpb.MetaReplicaState{Group: g, Leader: n, Term: term, Members: alone}
+			return &dcpb.MetaHeartbeatRequest{Replicas: []*dcpb.MetaReplicaState{r}}
+		}
+		f.beat(4, leads(4, 9))
+		if drop := f.beat(1, leads(1, 2)).Drop; len(drop) != 1 {
+			t.Fatalf("before the recovery, node 1 is to destroy %v, want its outdated replica", drop)
+		}
+		f.shutOut.Store(4)
+		if drop := f.beat(1, leads(1, 2)).Drop; len(drop) != 0 {
+			t.Errorf("after the recovery, node 1 is to destroy %v", drop)
 		}
 	})
 }

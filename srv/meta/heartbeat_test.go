@@ -35,12 +35,14 @@ type fleet struct {
 	service *Service
 	beats   map[dc.NodeID]*dcpb.MetaHeartbeatRequest // of the nodes that run
 	rows    atomic.Int64                             // that the service has read
+	shutOut atomic.Uint64                            // the node that a recovery has shut out
 }
 
 func startFleet(t *testing.T, nodes int) *fleet {
 	f := &fleet{one: &one{Local: rpc.NewLocal()}, t: t, beats: map[dc.NodeID]*dcpb.MetaHeartbeatRequest{}}
 	local := func() (replica.Replica, bool) { return countedReplica{f.replica, &f.rows}, true }
-	f.service = New(Config{DeadAfter: fleetDeadAfter, Local: local})
+	removed := func(n dc.NodeID) bool { return uint64(n) == f.shutOut.Load() }
+	f.service = New(Config{DeadAfter: fleetDeadAfter, Local: local, Removed: removed})
 	kind := f.service.Kind()
 	kind.Register(f.Local)
 	kind.Lead = func(ctx context.Context, r replica.Replica) { f.service.lead(ctx, countedReplica{r, &f.rows}) }

@@ -27,6 +27,8 @@ type Config struct {
 	// Complaints gives the faulty links that others have told this node of in their answers to its probes. Status
 	// needs them for a node whose heartbeats cannot get here. Optional.
 	Complaints func() []*dcpb.AdminLink
+	// Removed tells whether this node refuses another, which after a recovery it does before the map says so. Optional.
+	Removed func(dc.NodeID) bool
 	// DeadAfter is how long a node may be silent before its replicas are placed elsewhere. Default 5 minutes.
 	DeadAfter time.Duration
 	// TopicGroups says why no further topic groups can be made yet. Default: they can.

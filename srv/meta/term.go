@@ -48,7 +48,8 @@ type term struct {
 	isMade  atomic.Bool   // see made
 	epoch   atomic.Uint64 // of the authority, as heartbeats are told
 	started time.Time
-	woken   chan struct{} // holds one token when the controller should look at once
+	woken   chan struct{}        // holds one token when the controller should look at once
+	removed func(dc.NodeID) bool // Config.Removed
 
 	finalizing sync.RWMutex // Finalize holds it from reading the members until its command is decided
 
@@ -88,7 +89,7 @@ func (t *term) wake() { chans.Wake(t.woken) }
 // lead runs one term.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
-		replica: r, started: time.Now(), epochSince: time.Now(), woken: make(chan struct{}, 1),
+		replica: r, started: time.Now(), epochSince: time.Now(), woken: make(chan struct{}, 1), removed: s.cfg.Removed,
 		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{},
 		moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
 		loads: map[dc.GroupID]toldLoad{}, claims: map[dc.GroupID][]dc.NodeID{}, nodes: newNodeTable(),
@@ -264,7 +265,8 @@ func (t *term) leaderLocked(g dc.GroupID) (dc.NodeID, *dcpb.MetaReplicaState) {
 	var best *dcpb.MetaReplicaState
 	for _, n := range t.claims[g] {
 		b := t.beats[n]
-		if time.Since(b.at) > downAfter {
+		// After a recovery, a lost node's last term may be higher than that of the group's real leader.
+		if time.Since(b.at) > downAfter || t.removed != nil && t.removed(n) {
 			continue
 		}
 		r := b.replica(g)

@@ -34,6 +34,7 @@ func (n *Node) newEnv() *tree.Env {
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},
 		Directory: members, Replicas: replicasView{n},
 		Map: n.directory.snapshot, Writable: n.directory.takers, ReportedLinks: n.links.reported,
+		Removed: n.directory.removed,
 		KnownStatus: func() *dcpb.AdminStatusReply {
 			reply := n.newStatus()
 			n.knownStatus(reply)

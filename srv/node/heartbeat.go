@@ -166,12 +166,22 @@ func (n *Node) dropReplicas(ctx context.Context, groups []uint64) {
 		if !ok || slices.Contains(rec.Nodes, uint64(n.id.Node)) {
 			continue
 		}
+		if m, open := n.replicas.member(g); open && m.isEssential(n.id.Node) {
+			continue // the order is older than a recovery
+		}
 		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 		if err := n.replicas.destroy(ctx, g); err != nil {
 			n.log.Warn("cannot destroy a replica", "group", g.String(), "err", err)
 		}
 		cancel()
 	}
+}
+
+// isEssential tells whether the replica of node self leads its group or is its only voter.
+func (m *member) isEssential(self dc.NodeID) bool {
+	st := m.group.Status()
+	otherVoter := func(v consensus.Member) bool { return v.Voter && v.Node != self }
+	return st.Leader == self || m.group.Votes() && !slices.ContainsFunc(st.Members, otherVoter)
 }
 
 // register tells the cluster where this node listens now and which labels it was started with, until it has been heard or ctx ends.

@@ -18,6 +18,8 @@ import (
 	"missingos/consensus/logstore/simdisk"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/pki"
 	"missingos/srv/rpc"
 )
 
@@ -211,4 +213,22 @@ func TestALeaderIsNotReportedBeforeItIsReady(t *testing.T) {
 			t.Errorf("node 1 with %+v reports leader %d, want %d", c.status, got, c.want)
 		}
 	}
+}
+
+// The order may have been on its way while a recovery made the replica the only voter.
+func TestTheOnlyVoterIsNotDestroyedAtMetasOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const g = dc.GroupID(7)
+		quiet := slog.New(slog.DiscardHandler)
+		elsewhere := &dcpb.MetaMap{Groups: []*dcpb.MetaMapGroup{{Id: uint64(g), Nodes: []uint64{2, 3, 4}}}}
+		m := &member{id: g, group: pair(t, &laggard{})}
+		n := &Node{
+			id: &pki.Identity{Node: 1}, log: quiet, directory: newDirectory(1, t.TempDir(), elsewhere, quiet),
+			replicas: &replicas{self: 1, log: quiet, open: map[dc.GroupID]*member{g: m}},
+		}
+		n.dropReplicas(t.Context(), []uint64{uint64(g)})
+		if _, open := n.replicas.member(g); !open {
+			t.Error("the replica was destroyed")
+		}
+	})
 }

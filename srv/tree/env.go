@@ -81,6 +81,8 @@ type Env struct {
 	ReplicasOf func(kind string) Replicas
 	// Map is the whole cluster map. It is shared and must not be changed.
 	Map func() *dcpb.MetaMap
+	// Removed tells whether a node has been removed, or shut out by a recovery.
+	Removed func(dc.NodeID) bool
 	// Writable lists by id the nodes that new data may be placed on. The list is shared and must not be changed.
 	Writable func() []dc.NodeID
 	// ReportedLinks are the faulty links that other nodes have told this one about.

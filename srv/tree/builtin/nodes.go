@@ -22,7 +22,7 @@ func (b *set) nodesTree() tree.Tree {
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
 			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
 			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
-			EndTrash: b.endTrash,
+			EndTrash: b.endTrash, Removed: env.Removed,
 		})
 		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true
