@@ -9,11 +9,12 @@
 package dcpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -442,6 +443,7 @@ type MetricsAlertsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	BuiltInOnly   bool                   `protobuf:"varint,2,opt,name=built_in_only,json=builtInOnly,proto3" json:"built_in_only,omitempty"`
+	Fresh         bool                   `protobuf:"varint,3,opt,name=fresh,proto3" json:"fresh,omitempty"` // with built_in_only: do not answer from the last sample
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -490,10 +492,18 @@ func (x *MetricsAlertsRequest) GetBuiltInOnly() bool {
 	return false
 }
 
+func (x *MetricsAlertsRequest) GetFresh() bool {
+	if x != nil {
+		return x.Fresh
+	}
+	return false
+}
+
 type MetricsAlertsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Alerts        []*MetricsAlert        `protobuf:"bytes,1,rep,name=alerts,proto3" json:"alerts,omitempty"`
-	Rules         *AlertingState         `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"` // the alerts of rules that fire, as far as this node knows
+	Rules         *AlertingState         `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"`     // the alerts of rules that fire, as far as this node knows
+	Pending       []*MetricsAlert        `protobuf:"bytes,3,rep,name=pending,proto3" json:"pending,omitempty"` // built-in alerts whose cause has not lasted for their delay yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -538,6 +548,13 @@ func (x *MetricsAlertsReply) GetAlerts() []*MetricsAlert {
 func (x *MetricsAlertsReply) GetRules() *AlertingState {
 	if x != nil {
 		return x.Rules
+	}
+	return nil
+}
+
+func (x *MetricsAlertsReply) GetPending() []*MetricsAlert {
+	if x != nil {
+		return x.Pending
 	}
 	return nil
 }
@@ -664,13 +681,15 @@ const file_metrics_service_proto_rawDesc = "" +
 	"\x06chunks\x18\x02 \x03(\fR\x06chunks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
 	"\x14MetricsAlertsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\"\n" +
-	"\rbuilt_in_only\x18\x02 \x01(\bR\vbuiltInOnly\"m\n" +
+	"\rbuilt_in_only\x18\x02 \x01(\bR\vbuiltInOnly\x12\x14\n" +
+	"\x05fresh\x18\x03 \x01(\bR\x05fresh\"\x9c\x01\n" +
 	"\x12MetricsAlertsReply\x12+\n" +
 	"\x06alerts\x18\x01 \x03(\v2\x13.dc.v1.MetricsAlertR\x06alerts\x12*\n" +
-	"\x05rules\x18\x02 \x01(\v2\x14.dc.v1.AlertingStateR\x05rules\"\xaf\x01\n" +
+	"\x05rules\x18\x02 \x01(\v2\x14.dc.v1.AlertingStateR\x05rules\x12-\n" +
+	"\apending\x18\x03 \x03(\v2\x13.dc.v1.MetricsAlertR\apending\"\xaf\x01\n" +
 	"\fMetricsAlert\x12\x1a\n" +
 	"\bseverity\x18\x01 \x01(\tR\bseverity\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -695,23 +714,26 @@ func file_metrics_service_proto_rawDescGZIP() []byte {
 	return file_metrics_service_proto_rawDescData
 }
 
-var file_metrics_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
-var file_metrics_service_proto_goTypes = []any{
-	(MetricsCurrentRequest_Part)(0), // 0: dc.v1.MetricsCurrentRequest.Part
-	(*MetricsCurrentRequest)(nil),   // 1: dc.v1.MetricsCurrentRequest
-	(*MetricsCurrentReply)(nil),     // 2: dc.v1.MetricsCurrentReply
-	(*MetricsSelectRequest)(nil),    // 3: dc.v1.MetricsSelectRequest
-	(*MetricsMatcher)(nil),          // 4: dc.v1.MetricsMatcher
-	(*MetricsSelectReply)(nil),      // 5: dc.v1.MetricsSelectReply
-	(*MetricsSeries)(nil),           // 6: dc.v1.MetricsSeries
-	(*MetricsAlertsRequest)(nil),    // 7: dc.v1.MetricsAlertsRequest
-	(*MetricsAlertsReply)(nil),      // 8: dc.v1.MetricsAlertsReply
-	(*MetricsAlert)(nil),            // 9: dc.v1.MetricsAlert
-	nil,                             // 10: dc.v1.MetricsSeries.LabelsEntry
-	(*Header)(nil),                  // 11: dc.v1.Header
-	(*AlertingState)(nil),           // 12: dc.v1.AlertingState
-}
+var (
+	file_metrics_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+	file_metrics_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 10)
+	file_metrics_service_proto_goTypes   = []any{
+		MetricsCurrentRequest_Part(0), // 0: dc.v1.MetricsCurrentRequest.Part
+		(*MetricsCurrentRequest)(nil), // 1: dc.v1.MetricsCurrentRequest
+		(*MetricsCurrentReply)(nil),   // 2: dc.v1.MetricsCurrentReply
+		(*MetricsSelectRequest)(nil),  // 3: dc.v1.MetricsSelectRequest
+		(*MetricsMatcher)(nil),        // 4: dc.v1.MetricsMatcher
+		(*MetricsSelectReply)(nil),    // 5: dc.v1.MetricsSelectReply
+		(*MetricsSeries)(nil),         // 6: dc.v1.MetricsSeries
+		(*MetricsAlertsRequest)(nil),  // 7: dc.v1.MetricsAlertsRequest
+		(*MetricsAlertsReply)(nil),    // 8: dc.v1.MetricsAlertsReply
+		(*MetricsAlert)(nil),          // 9: dc.v1.MetricsAlert
+		nil,                           // 10: dc.v1.MetricsSeries.LabelsEntry
+		(*Header)(nil),                // 11: dc.v1.Header
+		(*AlertingState)(nil),         // 12: dc.v1.AlertingState
+	}
+)
+
 var file_metrics_service_proto_depIdxs = []int32{
 	11, // 0: dc.v1.MetricsCurrentRequest.header:type_name -> dc.v1.Header
 	0,  // 1: dc.v1.MetricsCurrentRequest.part:type_name -> dc.v1.MetricsCurrentRequest.Part
@@ -722,17 +744,18 @@ var file_metrics_service_proto_depIdxs = []int32{
 	11, // 6: dc.v1.MetricsAlertsRequest.header:type_name -> dc.v1.Header
 	9,  // 7: dc.v1.MetricsAlertsReply.alerts:type_name -> dc.v1.MetricsAlert
 	12, // 8: dc.v1.MetricsAlertsReply.rules:type_name -> dc.v1.AlertingState
-	1,  // 9: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
-	3,  // 10: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
-	7,  // 11: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
-	2,  // 12: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
-	5,  // 13: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
-	8,  // 14: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
-	12, // [12:15] is the sub-list for method output_type
-	9,  // [9:12] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	9,  // 9: dc.v1.MetricsAlertsReply.pending:type_name -> dc.v1.MetricsAlert
+	1,  // 10: dc.v1.Metrics.Current:input_type -> dc.v1.MetricsCurrentRequest
+	3,  // 11: dc.v1.Metrics.Select:input_type -> dc.v1.MetricsSelectRequest
+	7,  // 12: dc.v1.Metrics.Alerts:input_type -> dc.v1.MetricsAlertsRequest
+	2,  // 13: dc.v1.Metrics.Current:output_type -> dc.v1.MetricsCurrentReply
+	5,  // 14: dc.v1.Metrics.Select:output_type -> dc.v1.MetricsSelectReply
+	8,  // 15: dc.v1.Metrics.Alerts:output_type -> dc.v1.MetricsAlertsReply
+	13, // [13:16] is the sub-list for method output_type
+	10, // [10:13] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_metrics_service_proto_init() }

@@ -29,9 +29,12 @@ func (s *Service) startAlerting() {
 }
 
 // builtInAlerts asks all nodes, for the evaluator.
-func (s *Service) builtInAlerts(ctx context.Context) ([]*dcpb.AlertingAlert, func(*dcpb.AlertingAlert) bool) {
+func (s *Service) builtInAlerts(
+	ctx context.Context, fresh bool,
+) ([]*dcpb.AlertingAlert, func(*dcpb.AlertingAlert) bool) {
 	answers, missing := tree.Gather[dcpb.MetricsAlertsReply](ctx, s.env.Fanout, tree.Call{
-		Method: dcpb.Metrics_Alerts_FullMethodName, Request: &dcpb.MetricsAlertsRequest{BuiltInOnly: true},
+		Method:  dcpb.Metrics_Alerts_FullMethodName,
+		Request: &dcpb.MetricsAlertsRequest{BuiltInOnly: true, Fresh: fresh},
 	})
 	var groups []*dcpb.AdminGroup
 	if len(missing) > 0 {
@@ -41,12 +44,18 @@ func (s *Service) builtInAlerts(ctx context.Context) ([]*dcpb.AlertingAlert, fun
 }
 
 // surveyOf returns the merged alerts for the evaluator, and a function that tells whether another may still have its
-// cause. That is so if the node which reported it is silent, or if there may be no leader to report it.
+// cause. That is so if the node which reported it is silent, if there may be no leader to report it, or if its delay
+// has started again after a restart or a change of leader.
 func surveyOf(
 	merged []Alert, answers []tree.Answer[dcpb.MetricsAlertsReply], missing []tree.Missing,
 ) (found []*dcpb.AlertingAlert, unknown func(*dcpb.AlertingAlert) bool) {
-	witnesses := map[alertKey][]uint64{}
+	witnesses, pending := map[alertKey][]uint64{}, map[alertKey]bool{}
 	for _, answer := range answers {
+		for _, a := range answer.Reply.Pending {
+			if !answer.Node.Worker { // it has no alert with a delay, and must not keep those of others open
+				pending[alertKey{a.Name, labelValue(a.Subject)}] = true
+			}
+		}
 		for _, a := range answer.Reply.Alerts {
 			witnesses[alertKey{a.Name, a.Subject}] = []uint64{uint64(answer.Node.ID), a.UnlessSilent}
 		}
@@ -71,7 +80,7 @@ func surveyOf(
 		if name == AlertNodeDown || name == alertNoQuorum { // silence would show these
 			return unlisted[name]
 		}
-		return unlisted[name] || leaderless ||
+		return unlisted[name] || leaderless || pending[alertKey{name, a.Labels["subject"]}] ||
 			slices.ContainsFunc(a.Witnesses, func(id uint64) bool { return silent[id] })
 	}
 }

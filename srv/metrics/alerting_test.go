@@ -379,6 +379,26 @@ func TestABuiltInAlertEndsOnlyIfItsReporterCanTell(t *testing.T) {
 	}
 }
 
+func TestABuiltInAlertDoesNotEndWhenItsDelayStartsAgain(t *testing.T) {
+	survey := func(o *observation) ([]*dcpb.AlertingAlert, func(*dcpb.AlertingAlert) bool) {
+		reply := &dcpb.MetricsAlertsReply{Alerts: o.alerts, Pending: o.pending}
+		answers := []tree.Answer[dcpb.MetricsAlertsReply]{{Node: tree.Member{ID: 1, Name: "n1"}, Reply: reply}}
+		return surveyOf(mergeAlerts("n1", answers, nil, nil), answers, nil)
+	}
+	raised := func(delay time.Duration) *observation {
+		o := &observation{}
+		(&observer{since: map[alertKey]time.Time{}}).raise(o, delay, alert(Warning, "too-few-copies", "data/0", "", ""))
+		return o
+	}
+	firing, _ := survey(raised(0))
+	if found, unknown := survey(raised(settleTime)); len(found) > 0 || !unknown(firing[0]) {
+		t.Errorf("during the delay, %v are found, or the alert that fired before ends", found)
+	}
+	if _, unknown := survey(&observation{}); unknown(firing[0]) {
+		t.Error("the alert stays although its cause has gone")
+	}
+}
+
 func TestOnlyNodesThatMayHaveSamplesMakeAnAnswerPartial(t *testing.T) {
 	for selector, want := range map[string][2]bool{ // whether n2 may have some as a full member, and as a worker
 		`dc_node_cpus`: {true, true}, `dc_node_cpus{node="n1"}`: {false, false},

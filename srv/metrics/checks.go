@@ -59,6 +59,8 @@ func (ob *observer) raise(o *observation, after time.Duration, a *dcpb.MetricsAl
 	}
 	if ob.since[key] = since; time.Since(since) >= after {
 		o.alerts = append(o.alerts, a)
+	} else {
+		o.pending = append(o.pending, a)
 	}
 }
 

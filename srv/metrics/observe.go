@@ -34,6 +34,7 @@ type observation struct {
 	at      time.Time
 	metrics []prometheus.Metric
 	alerts  []*dcpb.MetricsAlert
+	pending []*dcpb.MetricsAlert // their delay is not over
 	seen    map[string]bool
 }
 

@@ -53,10 +53,15 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 	ctx, cancel := context.WithTimeout(ctx, alertsTimeout)
 	defer cancel()
 	// The evaluator asks all the time. While all is well, the sampler's observations do for it.
-	if last := v.s.observed.Load(); !req.BuiltInOnly || len(last.alerts) > 0 || time.Since(last.at) > v.s.cfg.Interval {
+	last := v.s.observed.Load()
+	if !req.BuiltInOnly || req.Fresh || len(last.alerts) > 0 || time.Since(last.at) > v.s.cfg.Interval {
 		_, _ = v.s.observe(ctx)
+		last = v.s.observed.Load()
 	}
-	reply := &dcpb.MetricsAlertsReply{Alerts: v.s.observed.Load().alerts}
+	reply := &dcpb.MetricsAlertsReply{Alerts: last.alerts}
+	if req.BuiltInOnly {
+		reply.Pending = last.pending
+	}
 	if v.s.evaluates() && !req.BuiltInOnly {
 		reply.Rules = v.s.alerting.Firing(func(owner uint32) bool { return seesResults(viewer, owner) })
 	}

@@ -160,6 +160,7 @@ func (v server) Sync(_ context.Context, req *dcpb.AlertingSyncRequest) (*dcpb.Al
 // watchBuiltIn follows the built-in alerts while there are receivers. One fires when two looks in a row have found it,
 // and ends when two have not, so a late answer or a change of a leader notifies nobody.
 func (s *Service) watchBuiltIn(ctx context.Context) {
+	mayEnd := false // an alert at this look, which must therefore not rest on old samples
 	for wait := time.Duration(0); retry.Sleep(ctx, wait); {
 		f := finding{
 			owner: Owner{Admin: true}, at: s.env.Now(), hold: s.tick / 2, keepFiringFor: s.tick / 2,
@@ -167,11 +168,12 @@ func (s *Service) watchBuiltIn(ctx context.Context) {
 		}
 		began := time.Now()
 		if len(s.receivers()) > 0 {
-			f.found, f.unknown = s.cfg.BuiltIn(ctx)
+			f.found, f.unknown = s.cfg.BuiltIn(ctx, mayEnd)
 		}
 		if receivers := s.receivers(); ctx.Err() == nil {
 			s.edit(func(l *ledger) {
-				l.apply(f, receivers)
+				open := l.apply(f, receivers)
+				mayEnd = slices.ContainsFunc(open, func(a *dcpb.AlertingAlert) bool { return a.AbsentMs != 0 })
 				l.sweep(receivers)
 			})
 		}

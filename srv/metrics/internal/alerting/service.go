@@ -32,8 +32,8 @@ type Config struct {
 	// does not evaluate. It returns the owners who have too many series.
 	Record func(at time.Time, results []Recorded) (overLimit []Owner)
 	// BuiltIn returns the built-in alerts of all nodes. unknown tells whether an alert that is not among them may still
-	// have its cause.
-	BuiltIn func(context.Context) (found []*dcpb.AlertingAlert, unknown func(*dcpb.AlertingAlert) bool)
+	// have its cause. With fresh, no node answers from its last sample.
+	BuiltIn func(ctx context.Context, fresh bool) (found []*dcpb.AlertingAlert, unknown func(*dcpb.AlertingAlert) bool)
 }
 
 // An Owner is the user as whom a file's rules are evaluated.
