@@ -3,6 +3,7 @@ package ctl
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
@@ -81,7 +82,7 @@ func awaitRollback(ctx context.Context, env *Env, control string, done <-chan er
 		case err := <-done:
 			return err
 		case <-ctx.Done():
-			return fmt.Errorf("the rollback may be unfinished; run the command again: %w", ctx.Err())
+			return errors.New("interrupted: the rollback may be unfinished; run the command again")
 		case <-time.After(lookEvery):
 		}
 		text, _ := os.ReadFile(control + "/ctl") // without it there is no progress to show
