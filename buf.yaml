@@ -14,7 +14,7 @@ modules:
   - path: storage/command
   - path: consensus/transport
   - path: srv/recovery/recoverypb
-  - path: srv/restore/restorepb
+  - path: srv/dc/restorepb
   - path: srv/svc/svcpb
 lint:
   use: [STANDARD]

@@ -17,8 +17,8 @@ import (
 	"missingos/ctl/internal/extract"
 	"missingos/srv/backup"
 	"missingos/srv/dc"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/dcpb"
-	"missingos/srv/restore/restorepb"
 )
 
 // backupChoice is the flags that choose and decrypt a backup.

@@ -16,8 +16,8 @@ import (
 	"missingos/srv/backup"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/dc/retry"
-	"missingos/srv/restore/restorepb"
 	"missingos/srv/rpc"
 )
 

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/backup"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 )
 
 // frozenGroups has all blocks, and refuses to release one, as a group does while it hands over a slot.

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"missingos/srv/dc/file"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 )
 
 // endOfIndex, as a size, stands for an id above all others.

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc/fsync"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 )
 
 // The entries of a staging directory.

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/rpc"
 	"missingos/storage/command"
 )

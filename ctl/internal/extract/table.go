@@ -8,8 +8,8 @@ import (
 
 	"missingos/srv/backup"
 	"missingos/srv/dc"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/dc/retry"
-	"missingos/srv/restore/restorepb"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"

@@ -8,7 +8,7 @@ import (
 	"missingos/srv/backup"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 	"missingos/storage"
 	"missingos/storage/batch"
 	"missingos/storage/command"

@@ -17,9 +17,9 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
-	"missingos/srv/restore/restorepb"
 	"missingos/srv/tree"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/dc/retry"
-	"missingos/srv/restore/restorepb"
 	"missingos/srv/tree"
 )
 
@@ -36,6 +36,7 @@ func NewStaging(env *tree.Env, tables *client.KV, topics *client.Topics) *Stagin
 // A kind is what tables and topics have in common.
 type kind struct {
 	name          string
+	find          func(ctx context.Context, name string) (client.Descriptor, error)
 	create        func(ctx context.Context, name string, mode uint32) (client.Descriptor, error)
 	drop          func(ctx context.Context, d client.Descriptor, onlyIfEmpty bool) error
 	safeguards    func(context.Context, client.Descriptor) (client.Safeguards, error)
@@ -48,7 +49,7 @@ func (s *Staging) kind(topic bool) kind {
 	if topic {
 		return kind{
 			name: dc.KindTopic, create: s.topics.Create, drop: s.topics.Drop, setSafeguards: s.topics.SetSafeguards,
-			setPerm: s.topics.SetPerm, trash: s.topics.Trash(),
+			setPerm: s.topics.SetPerm, trash: s.topics.Trash(), find: s.finder(dc.KindTopic),
 			safeguards: func(ctx context.Context, d client.Descriptor) (client.Safeguards, error) {
 				settings, err := s.topics.Settings(ctx, d)
 				return settings.Safeguards, err
@@ -57,7 +58,7 @@ func (s *Staging) kind(topic bool) kind {
 	}
 	return kind{
 		name: "table", create: s.tables.CreateTable, drop: s.tables.DropTable, setSafeguards: s.tables.SetSafeguards,
-		trash: s.tables.Trash(),
+		trash: s.tables.Trash(), find: s.finder("table"),
 		setPerm: func(ctx context.Context, d client.Descriptor, mode, uid, gid *uint32) error {
 			_, err := s.tables.SetTablePerm(ctx, d, mode, uid, gid)
 			return err
@@ -69,16 +70,18 @@ func (s *Staging) kind(topic bool) kind {
 	}
 }
 
-// find looks a name up without the cache.
-func (s *Staging) find(ctx context.Context, k kind, name string) (client.Descriptor, error) {
-	s.env.Meta.Forget(k.name, name)
-	return s.env.Meta.Descriptor(ctx, k.name, name)
+// finder looks names up without the cache.
+func (s *Staging) finder(kind string) func(context.Context, string) (client.Descriptor, error) {
+	return func(ctx context.Context, name string) (client.Descriptor, error) {
+		s.env.Meta.Forget(kind, name)
+		return s.env.Meta.Descriptor(ctx, kind, name)
+	}
 }
 
 // staged finds what Begin has made, unless a later restore to the same name has replaced it.
 func (s *Staging) staged(ctx context.Context, staged *restorepb.Staged) (client.Descriptor, error) {
 	k := s.kind(staged.GetTopic())
-	d, err := s.find(ctx, k, restorepb.StagingName(staged.GetName()))
+	d, err := k.find(ctx, restorepb.StagingName(staged.GetName()))
 	if errors.Is(err, dc.NotFound) || err == nil && d.ID != staged.GetId() {
 		err = dc.Errorf(dc.Stale, "restore", staged.GetName(),
 			"the unfinished %s was dropped, perhaps by another restore to the same name", k.name)
@@ -89,7 +92,7 @@ func (s *Staging) staged(ctx context.Context, staged *restorepb.Staged) (client.
 // Begin implements restorepb.StagingServer.
 func (s *Staging) Begin(ctx context.Context, req *restorepb.BeginRequest) (*restorepb.Staged, error) {
 	k, staging := s.kind(req.GetTopic() != nil), restorepb.StagingName(req.Name)
-	if err := s.checkFree(ctx, k, req.Name); err != nil {
+	if err := checkFree(ctx, k, req.Name); err != nil {
 		return nil, err
 	}
 	if err := s.dropLeftovers(ctx, k, staging); err != nil {
@@ -110,24 +113,31 @@ func (s *Staging) Begin(ctx context.Context, req *restorepb.BeginRequest) (*rest
 	return &restorepb.Staged{Topic: req.GetTopic() != nil, Name: req.Name, Id: d.ID}, nil
 }
 
-// checkFree fails if a name is taken. What an interrupted Publish has left under it goes to the trash.
-func (s *Staging) checkFree(ctx context.Context, k kind, name string) error {
-	d, err := s.find(ctx, k, name)
-	if err != nil {
-		return ignoreNotFound(err)
+// checkFree fails if a name is taken. What an interrupted Publish has left under it goes to the trash. A name whose
+// table or topic is not found is waited for: that one is being dropped, or is leaving the trash.
+func checkFree(ctx context.Context, k kind, name string) error {
+	for began := time.Now(); time.Since(began) < dc.OpTimeout && ctx.Err() == nil; retry.Sleep(ctx, pollEvery) {
+		d, err := k.find(ctx, name)
+		if err != nil {
+			return ignoreNotFound(err)
+		}
+		switch guards, err := k.safeguards(ctx, d); {
+		case errors.Is(err, dc.NotFound):
+		case err != nil:
+			return err
+		case guards.Trash == renamingTrash && d.UID == 0 && d.Mode&0o777 == stagedMode:
+			return ignoreNotFound(k.drop(ctx, d, false))
+		default:
+			return dc.Errorf(dc.Exists, "restore", name,
+				"there is a %s of that name; choose another with --to", k.name)
+		}
 	}
-	guards, err := k.safeguards(ctx, d)
-	switch {
-	case err != nil && !errors.Is(err, dc.NotFound):
-		return err
-	case err != nil || guards.Trash == renamingTrash && d.UID == 0 && d.Mode&0o777 == stagedMode:
-		return ignoreNotFound(k.drop(ctx, d, false))
-	}
-	return dc.Errorf(dc.Exists, "restore", name, "there is a %s of that name; choose another with --to", k.name)
+	return dc.Errorf(dc.Busy, "restore", name,
+		"a %s of that name is being dropped or taken out of the trash; try again", k.name)
 }
 
 func (s *Staging) dropLeftovers(ctx context.Context, k kind, staging string) error {
-	d, err := s.find(ctx, k, staging)
+	d, err := k.find(ctx, staging)
 	if err == nil {
 		err = discard(ctx, k, d)
 	}

@@ -13,7 +13,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 	"missingos/storage/command"
 )
 

@@ -9,7 +9,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
-	"missingos/srv/restore/restorepb"
+	"missingos/srv/dc/restorepb"
 	"missingos/storage/batch"
 	"missingos/storage/command"
 )

@@ -3,8 +3,8 @@ package builtin
 import (
 	"google.golang.org/grpc"
 
+	"missingos/srv/dc/restorepb"
 	"missingos/srv/internal/restoring"
-	"missingos/srv/restore/restorepb"
 	"missingos/srv/tree"
 )
 
