@@ -50,9 +50,12 @@ func (p *composeProject) lock(ctx context.Context) (unlock func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.showLine("waiting for another command that changes the project")
-	defer p.showLine("")
-	if err = flock(ctx, f, unix.LOCK_EX); err == nil {
+	if err = flock(ctx, f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+		p.showLine("waiting for another command that changes the project")
+		defer p.showLine("")
+		err = flock(ctx, f, unix.LOCK_EX)
+	}
+	if err == nil {
 		err = p.store.Read()
 	}
 	if err != nil {

@@ -54,7 +54,8 @@ func runWebLogin(env *Env, page string) error {
 		link.URL = link.At(page)
 	}
 	if link.URL == "" {
-		return errors.New("this node has no page at which users sign in; name that of a full member with --url")
+		return errors.New("this node has no page at which users sign in; " +
+			"name that of a full member with --url, or start one with `dcd run --web`")
 	}
 	if env.JSON {
 		return json.NewEncoder(env.Stdout).Encode(link)
