@@ -25,7 +25,11 @@ import (
 	"time"
 )
 
-const patience = time.Minute
+const (
+	patience = time.Minute
+	// settleTime is longer than the ten election timeouts within which a second failover makes the replicas back off.
+	settleTime = 16 * time.Second
+)
 
 // A fault is what happens to the leader, and whether a client writes all the time or only afterwards.
 type fault struct {
@@ -121,6 +125,15 @@ func (c *cluster) remove() error {
 	return os.RemoveAll(c.dir)
 }
 
+// checkLeader fails unless n1 leads the table's group.
+func (c *cluster) checkLeader() error {
+	ranges, err := os.ReadFile(c.table() + "/.dc/ranges")
+	if err == nil && !slices.Contains(strings.Fields(string(ranges)), "n1") {
+		err = fmt.Errorf("n1 does not lead the table: %s", ranges)
+	}
+	return err
+}
+
 // lead makes n1 the leader of all groups, and returns its pid.
 func (c *cluster) lead(ctx context.Context) (pid int, err error) {
 	for _, group := range []string{"meta", "lock", "jobs", "data/0", "kv/0", "topic/0"} {
@@ -139,6 +152,11 @@ func (c *cluster) lead(ctx context.Context) (pid int, err error) {
 func (c *cluster) measure(ctx context.Context, f fault) error {
 	pid, err := c.lead(ctx)
 	if err != nil {
+		return err
+	}
+	// A handover that meta had ordered before may still take the leadership away for some seconds.
+	time.Sleep(settleTime)
+	if err := c.checkLeader(); err != nil {
 		return err
 	}
 	write := func() error { return os.WriteFile(c.table()+"/row", []byte("value\n"), 0o644) }
