@@ -376,6 +376,8 @@ func (f *FS) refreshWriters(ctx context.Context) {
 	defer cancel()
 	for _, n := range open {
 		if file.Claim(n.inUse.Load())&file.ClaimWrite != 0 {
+			// The count can be complete before the file's lease is revoked. A check of access is never answered from it.
+			_, _ = f.cfg.Service.Stat(ctx, n.ino, unix.W_OK)
 			_ = n.refresh(ctx) // otherwise it learns at its next commit
 		}
 	}
