@@ -54,7 +54,7 @@ func TestALeaderIsNotShownOnceAMajorityIsInALaterTerm(t *testing.T) {
 	})
 }
 
-// A recovery has begun the group anew on node 1, in a lower term than its lost leader had.
+// A recovery has recreated the group on node 1, in a lower term than its lost leader had.
 func TestTheLastHeartbeatOfALostLeaderDestroysNoReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, 4)
