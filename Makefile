@@ -13,7 +13,7 @@ build lint race-build: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one. Parallel tests mostly wait, so four run at once.
 TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -parallel 4
-VERSION ?= 0.13.0
+VERSION ?= 0.14.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)

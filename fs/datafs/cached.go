@@ -87,7 +87,8 @@ func (f *FS) mayCache(by *opener, flags uint32, a file.Attr) bool {
 // also sets the read-ahead.
 func (f *FS) canDropPages() bool {
 	p := &f.pages
-	if p.root == "" || !f.keeps.Load() || !f.mapsDirect.Load() || os.Geteuid() != 0 || f.cfg.Format013.Check() != nil {
+	if p.root == "" || !f.keeps.Load() || !f.mapsDirect.Load() || os.Geteuid() != 0 ||
+		f.cfg.Formats.Check(dc.Format013) != nil {
 		return false
 	}
 	p.probe.Do(func() {

@@ -28,7 +28,7 @@ func (f *FS) createFilled(ctx context.Context, dir file.Ino, args []string) erro
 	if err != nil {
 		return err
 	}
-	if err := f.cfg.Format013.Check(); err != nil { // an older leader would make an empty file
+	if err := f.cfg.Formats.Check(dc.Format013); err != nil { // an older leader would make an empty file
 		return err
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {

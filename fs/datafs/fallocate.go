@@ -70,7 +70,7 @@ func (n *inode) extend(ctx context.Context, size int64) error {
 
 // punchHole zeroes [off, end) and gives its room back.
 func (n *inode) punchHole(ctx context.Context, off, end int64, extend bool) error {
-	reserves := !extend && n.fs.cfg.Format013.Check() == nil && n.hasByteQuota(ctx)
+	reserves := !extend && n.fs.cfg.Formats.Check(dc.Format013) == nil && n.hasByteQuota(ctx)
 	return n.commitNow(ctx, func(a file.Attr) file.Commit {
 		var c file.Commit
 		if extend {

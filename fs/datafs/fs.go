@@ -46,7 +46,9 @@ type Config struct {
 	Auth Auth
 	// Worker says that the daemon has no rights of its own, and does everything in the name of some user.
 	Worker bool
-	// Format013 says whether requests may have the fields that are new in 0.13. Default: they may.
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format013 restricts Formats further. New code sets only Formats.
 	Format013 *dc.Gate
 	// SpillDir is a directory on a local disk, for copies of mapped pages. Default: os.TempDir.
 	SpillDir string
@@ -138,8 +140,8 @@ func New(cfg Config) *FS {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.Format013 == nil {
-		cfg.Format013 = new(dc.Gate)
+	if cfg.Format013 != nil {
+		cfg.Formats = cfg.Formats.With(dc.Format013, func() error { return cfg.Format013.Check() })
 	}
 	if cfg.Door == nil {
 		cfg.Door = synth.NewDoor(cfg.Node, cfg.Log)

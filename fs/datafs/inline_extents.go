@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -37,7 +38,8 @@ func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
 	nameless := n.nameless
 	n.mu.Unlock()
 	if !ok || nameless || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || n.tree.Load() != 0 ||
-		n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() || n.fs.cfg.Format013.Check() != nil {
+		n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() ||
+		n.fs.cfg.Formats.Check(dc.Format013) != nil {
 		return false
 	}
 	l, err := service.InlineBlock(blocks[0])

@@ -57,7 +57,7 @@ func (n *inode) fillHoles(ctx context.Context, off, end int64, keepSize bool) er
 		if err != nil {
 			return err
 		}
-		if keepSize && n.fs.cfg.Format013.Check() != nil {
+		if keepSize && n.fs.cfg.Formats.Check(dc.Format013) != nil {
 			end = min(end, c.Attr.Size)
 		}
 		pieces, next := zeroPieces(&c, off, end)

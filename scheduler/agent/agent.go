@@ -41,7 +41,9 @@ type Config struct {
 	Secrets func(ctx context.Context, job uint64, version uint32) (map[string][]byte, error)
 	// Flush commits the node's changes to files with write-back, before a task's end is reported. Optional.
 	Flush func(context.Context) error
-	// Format013 says whether outcomes may have the fields that are new in 0.13. A leader of 0.12 would log them.
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format013 restricts Formats further. New code sets only Formats.
 	Format013 dc.Gate
 	// Uncommitted tells whether some of those changes are an attempt's, whose end then has to wait. Optional.
 	Uncommitted func(*work.Attempt) bool
@@ -89,6 +91,7 @@ type Agent struct {
 
 // Start takes over what an earlier daemon has left running, and keeps the node at work until Close.
 func Start(cfg Config) *Agent {
+	cfg.Formats = cfg.Formats.With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}

@@ -108,7 +108,8 @@ func (t *task) seal(ctx context.Context) *work.Sealed {
 		if end > 0 {
 			spans[stream] = &work.Span{Start: off, End: end}
 		}
-		if err == nil && off == 0 && end > 0 && end <= maxReportedBytes && t.agent.cfg.Format013.Check() == nil {
+		if err == nil && off == 0 && end > 0 && end <= maxReportedBytes &&
+			t.agent.cfg.Formats.Check(dc.Format013) == nil {
 			if data, _, _, _ := t.process.Output(stream, 0, int(end)); int64(len(data)) == end {
 				spans[stream].Data = data
 				continue

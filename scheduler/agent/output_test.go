@@ -57,7 +57,8 @@ func TestShortOutputGoesWithTheReportOnlyAfterTheUpgrade(t *testing.T) {
 		{size: 1, gate: func() error { return dc.Unsupported }},
 	} {
 		archive, text := &recordingArchive{}, strings.Repeat("x", c.size)
-		a := &Agent{cfg: Config{Archive: archive, Format013: c.gate}, tasks: map[string]*task{}}
+		formats := dc.Formats{}.With(dc.Format013, c.gate)
+		a := &Agent{cfg: Config{Archive: archive, Formats: formats}, tasks: map[string]*task{}}
 		task := a.add(&work.Attempt{Job: 1}, 1)
 		task.process = printed{text: text}
 		span := task.seal(t.Context()).GetStdout()

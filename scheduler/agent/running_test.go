@@ -29,7 +29,8 @@ func (p starved) OOMNote() string {
 
 func TestAnOOMKillKeepsReadinessAndUsesItsFieldOnlyAfterTheUpgrade(t *testing.T) {
 	for _, gate := range []dc.Gate{nil, func() error { return dc.Unsupported }} {
-		a, p := &Agent{cfg: Config{Format013: gate}, tasks: map[string]*task{}}, starved{killed: make(chan struct{})}
+		formats := dc.Formats{}.With(dc.Format013, gate)
+		a, p := &Agent{cfg: Config{Formats: formats}, tasks: map[string]*task{}}, starved{killed: make(chan struct{})}
 		task := a.add(&work.Attempt{Job: 1}, 1)
 		task.process = p
 		task.tellAgain() // its readiness is not known
@@ -47,7 +48,8 @@ func TestAnOOMKillKeepsReadinessAndUsesItsFieldOnlyAfterTheUpgrade(t *testing.T)
 
 func TestATimeoutUsesItsFieldOnlyAfterTheUpgrade(t *testing.T) {
 	for _, gate := range []dc.Gate{nil, func() error { return dc.Unsupported }} {
-		a := &Agent{cfg: Config{Format013: gate}, tasks: map[string]*task{}}
+		formats := dc.Formats{}.With(dc.Format013, gate)
+		a := &Agent{cfg: Config{Formats: formats}, tasks: map[string]*task{}}
 		a.add(&work.Attempt{Job: 1}, 1).tell(outcome(shim.Exit{Code: 143, Cause: shim.Failed, TimedOut: true}, nil))
 		if o := a.outcomes[0]; o.What != work.Outcome_FAILED || o.TimedOut != (gate == nil) {
 			t.Errorf("with the gate open (%v): %v", gate == nil, o)

@@ -84,8 +84,8 @@ func (t *task) orders() order {
 func (t *task) tell(o *work.Outcome) {
 	a := t.agent
 	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
-	o.OutOfMemory = chans.Closed(t.outOfMemory()) && a.cfg.Format013.Check() == nil
-	o.TimedOut = o.TimedOut && a.cfg.Format013.Check() == nil
+	o.OutOfMemory = chans.Closed(t.outOfMemory()) && a.cfg.Formats.Check(dc.Format013) == nil
+	o.TimedOut = o.TimedOut && a.cfg.Formats.Check(dc.Format013) == nil
 	a.mu.Lock()
 	a.outcomes = append(a.outcomes, o)
 	a.mu.Unlock()

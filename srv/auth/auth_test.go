@@ -300,7 +300,7 @@ func TestRefusedChanges(t *testing.T) {
 			_, err := w.s.Change(w.Context(), again)
 			w.must(err)
 		}
-		w.s.cfg.Format012 = func() error { return dc.Unsupported }
+		w.s.cfg.Formats = dc.Formats{}.With(dc.Format012, func() error { return dc.Unsupported })
 		w.want(w.change("mkdir users/eve"), dc.Unsupported, "")
 		w.want(w.send(w.statement(adaUID, "ada"), w.signer), dc.Unsupported, "")
 	})

@@ -26,7 +26,7 @@ func (s *Service) Change(ctx context.Context, req *dcpb.AuthChangeRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	err = s.change(ctx, l, req)
@@ -59,7 +59,7 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	if err != nil {
 		return err
 	}
-	if st.format013 = s.cfg.Format013.Check(); st.format013 == nil {
+	if st.format013 = s.cfg.Formats.Check(dc.Format013); st.format013 == nil {
 		st.trackWithdrawals(l.replica.Clock())
 	}
 	if strings.HasPrefix(req.Path, account.ProtocolsDir) {

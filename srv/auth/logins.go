@@ -27,7 +27,7 @@ func (s *Service) Login(ctx context.Context, req *dcpb.AuthLoginRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	if len(req.Statement) > maxStatementBytes {
@@ -156,7 +156,7 @@ func (s *Service) Logout(ctx context.Context, req *dcpb.AuthLogoutRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	p := rpc.Principal(req.Header)

@@ -87,7 +87,9 @@ func TestASubjectIsThatOfOneIssuer(t *testing.T) {
 
 func TestNothingOfSigningInIsStoredBeforeTheUpgradeIsFinalized(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.s.cfg.Format013 = func() error { return dc.Errorf(dc.Unsupported, "", "", "closed") }
+		w.s.cfg.Formats = dc.Formats{}.With(dc.Format013, func() error {
+			return dc.Errorf(dc.Unsupported, "", "", "closed")
+		})
 		for _, line := range []string{"authorities " + w.key, "ctl oidc https://a.example dc", "users/ada/ctl oidc 1"} {
 			w.want(w.change(line), dc.Unsupported, "closed")
 		}

@@ -30,7 +30,7 @@ type protocolChange struct {
 
 // changeProtocol makes the change of a request in memory. The caller has checked that it comes from an administrator.
 func (s *Service) changeProtocol(ctx context.Context, l *leader, st *state, req *dcpb.AuthChangeRequest) error {
-	if err := s.cfg.Format013.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 		return err
 	}
 	name, file, _ := strings.Cut(strings.TrimPrefix(req.Path, account.ProtocolsDir), "/")

@@ -49,7 +49,7 @@ func (s *Service) Seal(ctx context.Context, req *dcpb.AuthSealRequest) (*dcpb.Au
 func (s *Service) sealValue(ctx context.Context, l *leader, c *command.MetaCluster, value []byte) ([]byte, error) {
 	key, fresh := sealingKey(c)
 	if fresh || !c.SealedValues { // backups must know that the keys are needed
-		if err := s.cfg.Format013.Check(); err != nil {
+		if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 			return nil, err
 		}
 		put := &command.MetaCommand_PutSecret{PutSecret: &command.MetaPutSecret{}}

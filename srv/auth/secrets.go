@@ -27,7 +27,7 @@ func (s *Service) PutSecret(ctx context.Context, req *dcpb.AuthPutSecretRequest)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	if err := policy.CheckSecretName(req.Name); err != nil {

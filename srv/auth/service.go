@@ -28,11 +28,13 @@ const confirmFor = time.Second
 
 // Config is what the service needs. All but Cluster is optional.
 type Config struct {
-	Cluster   string
-	Format012 dc.Gate
-	Format013 dc.Gate
-	Audit     func(dc.AuditEvent)
-	Standing  guard.Standing
+	Cluster string
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
+	Audit                func(dc.AuditEvent)
+	Standing             guard.Standing
 	// Now is the time that goes into the certificates of jobs, and by which ID tokens expire.
 	Now func() time.Time
 	// Trees lists the directories below /dc, which the paths of a policy must begin with.
@@ -68,6 +70,7 @@ type rulesVersion struct{ epoch, version uint64 }
 
 // New makes the service. It does nothing until it is attached.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Audit == nil {
 		cfg.Audit = func(dc.AuditEvent) {}
 	}

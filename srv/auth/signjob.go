@@ -25,7 +25,7 @@ func (s *Service) SignJob(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.
 	if !p.Daemon() || s.cfg.Placed == nil {
 		return nil, dc.Errorf(dc.Denied, op, "", "only a node's daemon may ask for one")
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	placed, err := s.cfg.Placed(ctx, p.Node)

@@ -91,7 +91,7 @@ func (s *Service) storeWeb(
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format013.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 		return nil, err
 	}
 	if len(hash) != sha256.Size {

@@ -61,10 +61,10 @@ type Config struct {
 	// NeedPrincipal refuses a call whose ctx has no principal. Otherwise that is sent as dc.System, which is root.
 	NeedPrincipal bool
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 }
 
 const (
@@ -91,6 +91,7 @@ type routes struct {
 
 // New makes a client with a fresh client id.
 func New(cfg Config) *Client {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.AttemptTimeout == 0 {
 		cfg.AttemptTimeout = 3 * time.Second
 	}

@@ -19,7 +19,7 @@ func (d *Data) SetClaimHolder(h file.ClaimHolder) { d.holder.Store(&h) }
 // file.ClaimBuffer, even while it is being given up, and is another number each time that claim is granted.
 // Calling it keeps the node's leases, and so its claims, alive. err is dc.Unsupported while there are no claims.
 func (d *Data) Claimed(ino file.Ino) (modes file.Claim, buffer uint64, err error) {
-	if err := d.c.cfg.Format012.Check(); err != nil {
+	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return 0, 0, err
 	}
 	modes, buffer = d.groups[d.GroupOf(ino.Slot())].leases.Claimed(ino)

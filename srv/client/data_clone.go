@@ -54,7 +54,7 @@ type cloneBatch struct {
 // CloneTree copies a file or tree as it is at one moment, without copying its blocks. The copy appears whole or not at
 // all. It takes time in proportion to the number of names and extents; each step has a deadline unless ctx has one.
 func (d *Data) CloneTree(ctx context.Context, c file.TreeClone) (err error) {
-	if err := d.c.cfg.Format012.Check(); err != nil {
+	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
 	source, snapshot := file.Attr{}, c.Snapshot

@@ -90,10 +90,8 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *delivery, tell func(
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
 	q.Uncompressed = b.layout.Uncompressed()
 	if len(b.data) <= smallBlock {
-		if err := d.putSmall(ctx, n, q, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
-			tell(err)
-			return
-		}
+		tell(d.putSmall(ctx, n, q, b))
+		return
 	}
 	if n == c.head {
 		q.Next = uint64(c.tail)

@@ -35,7 +35,7 @@ func (d *Data) DropSnapshot(ctx context.Context, dir file.Ino, name string) erro
 }
 
 func (d *Data) changeCatalog(ctx context.Context, call dataCall) error {
-	if err := d.c.cfg.Format012.Check(); err != nil {
+	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
 	return d.first().mutate(ctx, call)
@@ -59,7 +59,7 @@ func (d *Data) FindSnapshot(ctx context.Context, dir file.Ino, name string) (fil
 }
 
 func (d *Data) readCatalog(ctx context.Context, dir file.Ino, name string) (all []file.Snapshot, err error) {
-	if d.c.cfg.Format012.Check() != nil { // there are none, and the leader may not know the call
+	if d.c.cfg.Formats.Check(dc.Format012) != nil { // there are none, and the leader may not know the call
 		return nil, nil
 	}
 	err = d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {

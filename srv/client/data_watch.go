@@ -108,7 +108,7 @@ func (w *treeWatch) Position() file.WatchPosition {
 }
 
 func (d *Data) newWatch(ctx context.Context, dir file.Ino, plain bool) (*treeWatch, error) {
-	if err := d.c.cfg.Format012.Check(); err != nil {
+	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	who, ok := dc.PrincipalOf(ctx)

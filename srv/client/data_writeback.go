@@ -69,7 +69,7 @@ func (d *Data) listOverlaid(ctx context.Context, dir file.Ino, after string, lim
 
 // Configure changes those settings of a directory tree that are not zero in s. Only its owner may.
 func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) error {
-	if err := d.c.cfg.Format012.Check(); err != nil {
+	if err := d.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
 	if nodes := len(d.nodes()); int(s.Replicas) > max(nodes, file.Replicas) {

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 )
 
@@ -31,7 +32,7 @@ func (j *Jobs) ImageUses(ctx context.Context, from uint64) (uses []ImageUse, nex
 }
 
 func (j *Jobs) images(ctx context.Context, create bool, from uint64) (*dcpb.JobsImages, error) {
-	if err := j.c.cfg.Format013.Check(); err != nil {
+	if err := j.c.cfg.Formats.Check(dc.Format013); err != nil {
 		return nil, err
 	}
 	return callJobs(ctx, j, j.c.Query, dcpb.JobsClient.Images, func(h *dcpb.Header) *dcpb.JobsImagesRequest {

@@ -48,7 +48,7 @@ func (j *Jobs) openVolumes(
 
 // Volumes returns a page of the exclusive volumes that the caller may see, from an inode on. It is empty at the end.
 func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error) {
-	if j.c.cfg.Format013.Check() != nil { // there are none, and the leader may not know the call
+	if j.c.cfg.Formats.Check(dc.Format013) != nil { // there are none, and the leader may not know the call
 		return nil, nil
 	}
 	r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{From: from})
@@ -57,7 +57,7 @@ func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error)
 
 // LocalVolumes is [Jobs.Volumes] for local volumes, from an id on.
 func (j *Jobs) LocalVolumes(ctx context.Context, from uint64) ([]*work.LocalVolume, error) {
-	if j.c.cfg.Format013.Check() != nil {
+	if j.c.cfg.Formats.Check(dc.Format013) != nil {
 		return nil, nil
 	}
 	r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{Name: "local", From: from})
@@ -67,7 +67,7 @@ func (j *Jobs) LocalVolumes(ctx context.Context, from uint64) ([]*work.LocalVolu
 // RemoveVolume removes a volume that no task holds. The files of an exclusive one stay, and those of a local one are
 // deleted.
 func (j *Jobs) RemoveVolume(ctx context.Context, path string) error {
-	if err := j.c.cfg.Format013.Check(); err != nil {
+	if err := j.c.cfg.Formats.Check(dc.Format013); err != nil {
 		return err
 	}
 	request := func(h *dcpb.Header) *dcpb.JobsRemoveVolumeRequest {

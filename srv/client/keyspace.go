@@ -80,7 +80,7 @@ func (k *KeySpace) Compact(ctx context.Context, revision int64) (int64, error) {
 // call has c run, with the calls of others if one is under way. A large call, or the read of a range, goes alone, so
 // that it holds up nobody.
 func (k *KeySpace) call(ctx context.Context, c *command.KeyCall) (*command.KeyOutcome, error) {
-	if err := k.lock.c.cfg.Format013.Check(); err != nil {
+	if err := k.lock.c.cfg.Formats.Check(dc.Format013); err != nil {
 		return nil, err
 	}
 	if err := c.Check(); err != nil {

@@ -275,7 +275,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 	if err := k.c.checkCondition(p.IfRevision); err != nil {
 		return KVRow{}, err
 	}
-	if k.c.cfg.Format013.Check() != nil { // a leader of 0.12 would log the fields of a batch
+	if k.c.cfg.Formats.Check(dc.Format013) != nil { // a leader of 0.12 would log the fields of a batch
 		p.Temporary, p.Reserve, p.Release = false, false, false
 	}
 	replacement, continues := replacementOf(ctx).step()
@@ -463,7 +463,7 @@ func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error
 	var divided bool
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(x.firstKey())
-		if divided = !x.inGroup(l, g) && k.c.cfg.Format012.Check() == nil; !divided {
+		if divided = !x.inGroup(l, g) && k.c.cfg.Formats.Check(dc.Format012) == nil; !divided {
 			reply, err = kvCall(ctx, k.c.Mutate, g, send)
 		}
 		return err

@@ -82,7 +82,7 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 func (l *RowLeases) lease(
 	ctx context.Context, t Descriptor, id file.Ino, q rowQuestion, value bool,
 ) (*cachedRow, error) {
-	cache := l.caches.Cache(q.caller.group, l.k.c.cfg.Format012.Check() == nil)
+	cache := l.caches.Cache(q.caller.group, l.k.c.cfg.Formats.Check(dc.Format012) == nil)
 	if cache == nil {
 		return nil, nil
 	}

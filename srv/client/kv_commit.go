@@ -54,7 +54,7 @@ func (x KVTxn) inGroup(l *kvLayout, g dc.GroupID) bool {
 // commit runs a transaction on any rows. The coordinator records a dc.WrongEpoch of any part as the request's result,
 // so the transaction can then be divided again and sent under a new id.
 func (k *KV) commit(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
-	if err := k.c.cfg.Format012.Check(); err != nil {
+	if err := k.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return KVTxnResult{}, dc.Wrap(err, "kv.txn over several tables", t.Name)
 	}
 	ctx, cancel := withDefaultDeadline(ctx)

@@ -79,7 +79,7 @@ func (k *KV) JSONIndexes(ctx context.Context, t Descriptor) (names []string, _ e
 func sendable(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
 
 func (k *KV) changeIndexes(ctx context.Context, t Descriptor, c *command.KVSetTable) error {
-	if err := k.c.cfg.Format012.Check(); err != nil { // a leader of 0.11 would ignore the fields
+	if err := k.c.cfg.Formats.Check(dc.Format012); err != nil { // a leader of 0.11 would ignore the fields
 		return err
 	}
 	return k.atHome(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
@@ -157,7 +157,7 @@ func whileBuilding(ctx context.Context, try func() error) error {
 // lookUp is Scan with an index.
 func (k *KV) lookUp(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
 	const op = "kv.scan"
-	if err := k.c.cfg.Format012.Check(); err != nil { // a leader of 0.11 would send all rows
+	if err := k.c.cfg.Formats.Check(dc.Format012); err != nil { // a leader of 0.11 would send all rows
 		return err
 	}
 	switch {

@@ -135,7 +135,7 @@ func membersOf(home *dcpb.KVStatReply) []dc.GroupID {
 
 // claimsOf lists the ranges that groups serve, by their starts.
 func claimsOf(home dc.GroupID, said map[dc.GroupID]*dcpb.KVStatReply) (all []*dcpb.KVRangeInfo) {
-	if r := said[home]; r != nil && len(r.Ranges) == 0 && len(r.Members) == 0 { // of a node before 0.3
+	if r := said[home]; r != nil && len(r.Ranges) == 0 && len(r.Members) == 0 { // hidden from this caller
 		r.Ranges = []*dcpb.KVRangeInfo{{Id: 1, Epoch: 1, Rows: r.Rows, Bytes: r.Bytes}}
 	}
 	for group, r := range said {

@@ -27,7 +27,7 @@ type KVHit struct {
 // dc.Invalid, and an expensive one dc.TooLarge.
 func (k *KV) Search(ctx context.Context, t Descriptor, s KVSearch) (hits []KVHit, err error) {
 	s.Limit = cmp.Or(s.Limit, dc.SearchResults)
-	if err := cmp.Or(k.c.cfg.Format012.Check(), dc.CheckSearchLimit(s.Limit)); err != nil {
+	if err := cmp.Or(k.c.cfg.Formats.Check(dc.Format012), dc.CheckSearchLimit(s.Limit)); err != nil {
 		return nil, k.named(ctx, t, err)
 	}
 	q := kvSearch{s, k, t, map[dc.GroupID]uint64{}}

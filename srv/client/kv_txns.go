@@ -31,7 +31,7 @@ func (k *KV) Txns(ctx context.Context, t Descriptor, txns []KVTxn) []Outcome[KVT
 	if !txns[0].inTable(t) {
 		return OneOutcome(k.commit(ctx, t, txns[0]))
 	}
-	if err := k.c.cfg.Format012.Check(); err != nil {
+	if err := k.c.cfg.Formats.Check(dc.Format012); err != nil {
 		if txns[0].has(isGet) {
 			return OneOutcome(KVTxnResult{}, dc.Wrap(err, "kv.txn get", t.Name))
 		}

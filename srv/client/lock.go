@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -212,9 +211,6 @@ func (l *Lock) sendStats(ctx context.Context, key convoyKey, paths func() [][]by
 		}
 		return reply, err
 	})
-	if errors.Is(err, dc.Unsupported) { // a leader before 0.7: each asks alone
-		return nil, nil
-	}
 	for i, r := range reply.GetFiles() {
 		if r.File == nil {
 			reply.Files[i] = nil

@@ -66,7 +66,7 @@ func (s *lockSession) resuming() bool {
 
 // PrepareRestart makes what is held, and what is taken from now on, last for dc.RestartHold under any leader.
 func (l *Lock) PrepareRestart(ctx context.Context) error {
-	if err := l.c.cfg.Format013.Check(); err != nil {
+	if err := l.c.cfg.Formats.Check(dc.Format013); err != nil {
 		return err
 	}
 	l.restarting.Store(true)

@@ -64,7 +64,7 @@ func (l *Lock) Txn(ctx context.Context, t LockTxn) (LockTxnResult, error) {
 
 // Txns is [KV.Txns] for /dc/lock.
 func (l *Lock) Txns(ctx context.Context, txns []LockTxn) []Outcome[LockTxnResult] {
-	if l.c.cfg.Format012.Check() != nil {
+	if l.c.cfg.Formats.Check(dc.Format012) != nil {
 		return OneOutcome(l.Txn(ctx, txns[0]))
 	}
 	txns, readOnly := nextBatch(ctx, txns, LockTxn.readOnly)

@@ -205,7 +205,7 @@ type TokenTerms struct {
 // MintTokenWith is MintToken with all terms.
 func (m *Meta) MintTokenWith(ctx context.Context, hash []byte, t TokenTerms) (time.Time, error) {
 	if t.Worker { // a leader of 0.11 would ignore the role
-		if err := m.c.cfg.Format012.Check(); err != nil {
+		if err := m.c.cfg.Formats.Check(dc.Format012); err != nil {
 			return time.Time{}, dc.Wrap(err, "mint a worker's token", "")
 		}
 	}

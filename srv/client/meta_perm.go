@@ -18,7 +18,7 @@ func (d Descriptor) Perm() dc.Perm { return dc.Perm{UID: d.UID, GID: d.GID, Mode
 // after it [Meta.Descriptor] gives the new one everywhere. The error is dc.NotOwner if the caller may not, and
 // dc.Unsupported while a node runs a release before 0.12.
 func (m *Meta) SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint32) (Descriptor, error) {
-	if err := m.c.cfg.Format012.Check(); err != nil {
+	if err := m.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return Descriptor{}, dc.Wrap(err, "setattr "+d.Kind, d.Name)
 	}
 	var reply *dcpb.MetaDescriptorReply

@@ -109,13 +109,13 @@ func (l *Lock) RemoveIf(ctx context.Context, path string, version dc.Revision) e
 }
 
 // CheckRowLocks returns dc.Unsupported while a node runs a release that does not know the names of dc.RowLock.
-func (l *Lock) CheckRowLocks() error { return l.c.cfg.Format012.Check() }
+func (l *Lock) CheckRowLocks() error { return l.c.cfg.Formats.Check(dc.Format012) }
 
 func (c *Client) checkCondition(ifRevision dc.Revision) error {
 	if ifRevision == 0 {
 		return nil
 	}
-	return c.cfg.Format012.Check()
+	return c.cfg.Formats.Check(dc.Format012)
 }
 
 func replacementOf(ctx context.Context) *Replacement {

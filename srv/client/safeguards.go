@@ -41,7 +41,7 @@ func (c SafeguardChange) command() *command.SetSafeguards {
 // SetSafeguards returns when all groups of the table have the change. It is dc.NotOwner if it would override an
 // administrator's quota, and dc.Unsupported until an upgrade from 0.11 is finalized.
 func (k *KV) SetSafeguards(ctx context.Context, t Descriptor, change SafeguardChange) error {
-	if err := k.c.cfg.Format012.Check(); err != nil {
+	if err := k.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
 	set := &command.KVSetTable{Table: t.ID, Safeguards: change.command()}
@@ -52,7 +52,7 @@ func (k *KV) SetSafeguards(ctx context.Context, t Descriptor, change SafeguardCh
 
 // SetSafeguards is [KV.SetSafeguards] for a topic.
 func (t *Topics) SetSafeguards(ctx context.Context, d Descriptor, change SafeguardChange) error {
-	if err := t.c.cfg.Format012.Check(); err != nil {
+	if err := t.c.cfg.Formats.Check(dc.Format012); err != nil {
 		return err
 	}
 	op := &command.TopicCommand_Safeguards{Safeguards: change.command()}
@@ -183,7 +183,7 @@ func (t *Dropped) Find(ctx context.Context, entry string) (DroppedEntry, error) 
 }
 
 func (t *Dropped) list(ctx context.Context, entry, after string, limit int) (all []DroppedEntry, _ error) {
-	if t.meta.c.cfg.Format012.Check() != nil || !utf8.ValidString(entry) {
+	if t.meta.c.cfg.Formats.Check(dc.Format012) != nil || !utf8.ValidString(entry) {
 		return nil, nil
 	}
 	var reply *dcpb.DroppedListReply

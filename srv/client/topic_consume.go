@@ -97,7 +97,7 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 	if count == 0 && len(ack) == 0 {
 		return nil, nil
 	}
-	prefetch := c.Prefetch && count > 1 && c.t.c.cfg.Format012.Check() == nil
+	prefetch := c.Prefetch && count > 1 && c.t.c.cfg.Formats.Check(dc.Format012) == nil
 	reply, err := topicCall(ctx, c.t.c.Query, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicTakeReply, error) {
 		reply, err := cc.Take(ctx, &dcpb.TopicTakeRequest{
 			Header: h, Topic: l.ref, Group: c.group, Reader: c.id, Ack: ack, Count: count, Token: c.token, Repeated: c.repeated && count > 0, Packed: true,
@@ -225,7 +225,8 @@ const (
 // Settle says so of up to dc.MaxTopicTake deliveries. dc.Stale if one has ended already; then none in the same Raft group is settled.
 func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome TopicOutcome, duration time.Duration, ids ...TopicLease) error {
 	marks := outcome == TopicRead || outcome == TopicNotReadYet
-	if len(ids) == 0 || marks && t.c.cfg.Format012.Check() != nil { // then every delivery counts from the start
+	if len(ids) == 0 || marks && t.c.cfg.Formats.Check(dc.Format012) != nil {
+		// Then every delivery counts from the start.
 		return nil
 	}
 	if outcome == TopicExtend {

@@ -34,7 +34,7 @@ func (t *Topics) CreateGroup(ctx context.Context, d Descriptor, group string) er
 // cannot store those, the group gets the topic's.
 func (t *Topics) CreateOwnedGroup(ctx context.Context, d Descriptor, group string, uid, gid, mode uint32) error {
 	put := &command.TopicPutGroup{Name: group, Create: true}
-	if t.c.cfg.Format012.Check() == nil {
+	if t.c.cfg.Formats.Check(dc.Format012) == nil {
 		put.Settings = &command.TopicGroupSettings{Uid: &uid, Gid: &gid, Mode: &mode}
 	}
 	c := &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: put}}
@@ -102,7 +102,7 @@ func groupSettingsOf(s *command.TopicGroupSettings) GroupSettings {
 func (t *Topics) SetGroup(ctx context.Context, d Descriptor, group string, s GroupSettings) error {
 	set := &command.TopicGroupSettings{MaxDeliveries: s.MaxDeliveries, Prefetch: s.Prefetch, DeadLetter: s.DeadLetter, TopicName: &d.Name}
 	if set.Uid, set.Gid, set.Mode = s.UID, s.GID, s.Mode; cmp.Or(s.UID, s.GID, s.Mode) != nil {
-		if err := t.c.cfg.Format012.Check(); err != nil {
+		if err := t.c.cfg.Formats.Check(dc.Format012); err != nil {
 			return wrap(err, "topic.setattr", groupPath(d, group))
 		}
 	}

@@ -47,7 +47,8 @@ func (t *Topics) unchangedUntil(d Descriptor, lease time.Time) time.Time {
 // LeasedGroup is [Topics.LeasedSettings] for a consumer group. No change of its settings or of d returns before the
 // time, which may be zero.
 func (t *Topics) LeasedGroup(ctx context.Context, d Descriptor, group string) (GroupSettings, time.Time, error) {
-	if !utf8.ValidString(group) || t.c.cfg.Format012.Check() != nil { // a leader of 0.11 would ignore the name
+	if !utf8.ValidString(group) || t.c.cfg.Formats.Check(dc.Format012) != nil {
+		// A leader of 0.11 would ignore the name.
 		s, err := t.GroupSettings(ctx, d, group)
 		return s, time.Time{}, err
 	}

@@ -32,7 +32,7 @@ type Run struct {
 
 // Append publishes all messages of a run or none, at consecutive offsets, and returns the first of those.
 func (t *Topics) Append(ctx context.Context, d Descriptor, run Run) (offset uint64, err error) {
-	if err := t.c.cfg.Format013.Check(); err != nil {
+	if err := t.c.cfg.Formats.Check(dc.Format013); err != nil {
 		return 0, err
 	}
 	ctx, cancel := withDefaultDeadline(ctx)
@@ -181,7 +181,7 @@ type groupCursors struct {
 func (t *Topics) cursorsByGroup(
 	ctx context.Context, d Descriptor, partitions map[uint32]Bounds,
 ) (groups []groupCursors, _ error) {
-	if err := t.c.cfg.Format013.Check(); err != nil || len(partitions) == 0 {
+	if err := t.c.cfg.Formats.Check(dc.Format013); err != nil || len(partitions) == 0 {
 		return nil, err
 	}
 	numbers := slices.Sorted(maps.Keys(partitions))

@@ -176,7 +176,7 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 		}
 		l, err := t.target(ctx, p, h)
 		if err == nil && m.Flags != 0 {
-			err = t.c.cfg.Format013.Check()
+			err = t.c.cfg.Formats.Check(dc.Format013)
 		}
 		if err == nil {
 			err = p.address(l, &m, h)

@@ -65,7 +65,7 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 			return err
 		}
 		if s.HoldUnterminated && !l.set.HoldUnterminated {
-			if err := t.c.cfg.Format012.Check(); err != nil {
+			if err := t.c.cfg.Formats.Check(dc.Format012); err != nil {
 				return err
 			}
 		}

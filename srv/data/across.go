@@ -37,7 +37,7 @@ const (
 func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {
 	var share data.Share
 	if data.Borrows(c) || c.GetRepair() != nil {
-		c.Format_013 = s.cfg.Format013.Check() == nil
+		c.Format_013 = s.cfg.Formats.Check(dc.Format013) == nil
 		err := r.Local(func(rd storage.Reader) error {
 			if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
 				s.chooseSlot(rd, r.Group(), share, c.GetMake())

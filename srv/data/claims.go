@@ -19,7 +19,7 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	ino := file.Ino(q.Ino)
@@ -46,7 +46,7 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 
 // claimNew grants the claims that the maker of a file has asked for.
 func (s *Service) claimNew(ctx context.Context, q *dcpb.DataMakeRequest, out *dcpb.DataAttrReply) {
-	if q.Claim == 0 || out.Existed || s.cfg.Format012.Check() != nil {
+	if q.Claim == 0 || out.Existed || s.cfg.Formats.Check(dc.Format012) != nil {
 		return
 	}
 	if conn := s.leases(dc.GroupID(q.Header.GetGroup())).Conn(q.Header.GetHold().GetConnection()); conn != nil {
@@ -79,7 +79,7 @@ func orderedWithWrites(c *command.DataCommand) (ino file.Ino, content bool) {
 // beforeChange has other nodes publish what they wrote to c's file, and refuses to truncate a running program.
 func (s *Service) beforeChange(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand) error {
 	ino, content := orderedWithWrites(c)
-	if ino == 0 || s.cfg.Format012.Check() != nil {
+	if ino == 0 || s.cfg.Formats.Check(dc.Format012) != nil {
 		return nil
 	}
 	if err := s.recallFor(ctx, r, c); err != nil { // its holder then claims it, if it has it open

@@ -104,7 +104,7 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 		ImageUid: q.ImageUid, ImageGid: q.ImageGid,
 	}
 	if q.ImageUid != nil || q.ImageGid != nil {
-		if err := s.cfg.Format013.Check(); err != nil {
+		if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 			return nil, err
 		}
 	}
@@ -156,7 +156,7 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 		Ino: q.Ino, HasInline: q.HasInline, InlineOff: q.InlineOff, Inline: q.Inline, Fold: q.Fold, FoldLen: q.FoldLen, Size: q.Size,
 	}
 	if c.KeepSize = q.KeepSize; c.KeepSize {
-		if err := s.cfg.Format013.Check(); err != nil {
+		if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 			return nil, err
 		}
 	}
@@ -189,7 +189,7 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 
 // condition gives the revision that a request names, or nil if it names none or a replica might not know conditions.
 func (s *Service) condition(version uint64, ctime int64) *command.DataRevision {
-	if version == 0 || s.cfg.Format012.Check() != nil {
+	if version == 0 || s.cfg.Formats.Check(dc.Format012) != nil {
 		return nil
 	}
 	return &command.DataRevision{Version: version, Ctime: ctime}

@@ -21,7 +21,7 @@ import (
 func (s *Service) admitHolder(h *dcpb.Header) (replica.Replica, *term, error) {
 	r, _, err := s.admitTo(dc.VerbAdmin, "write-back", h)
 	if err == nil {
-		err = s.cfg.Format012.Check()
+		err = s.cfg.Formats.Check(dc.Format012)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -195,7 +195,7 @@ func (s *Service) WriteBack(ctx context.Context, q *dcpb.DataWriteBackRequest) (
 		return &dcpb.DataWriteBackReply{}, undelegate(ctx, r, batch.Delegation)
 	}
 	c := &command.DataCommand{Version: data.WritebackVersion, Op: &command.DataCommand_Batch{Batch: batch}}
-	c.Format_013 = s.cfg.Format013.Check() == nil
+	c.Format_013 = s.cfg.Formats.Check(dc.Format013) == nil
 	s.awaitHold(r)
 	res, err := propose(ctx, r, rpc.RequestID(q.Header), c)
 	if err != nil {

@@ -17,7 +17,7 @@ func (s *Service) checkBlockRead(ctx context.Context, c *guard.Call, q *dcpb.Blo
 	a := file.Access{
 		Ino: file.Ino(q.Ino), Want: reading, Block: q.Block, Off: q.FileOff, Snapshot: file.SnapshotID(q.Snapshot),
 	}
-	if s.cfg.Format013.Check() == nil { // a worker of 0.12 reads whole chunks of blocks
+	if s.cfg.Formats.Check(dc.Format013) == nil { // a worker of 0.12 reads whole chunks of blocks
 		a.BlockOff, a.BlockLen = q.Off, q.Len
 	}
 	return s.askLeader(ctx, c, a)

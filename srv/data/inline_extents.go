@@ -33,7 +33,7 @@ func (s *Service) checkInline(q *dcpb.DataCommitRequest, bytes int) error {
 		return dc.Errorf(dc.Invalid, "write", file.Ino(q.Ino).String(),
 			"inline extents must come without an inline run, and have %d bytes at most", file.MaxInlineCommitBytes)
 	}
-	return s.cfg.Format013.Check()
+	return s.cfg.Formats.Check(dc.Format013)
 }
 
 // admitInline tells whether a group takes so many more bytes of inline extents, and counts them.

@@ -41,7 +41,7 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 		return nil, err
 	}
 	if q.Restarting {
-		if err := s.cfg.Format013.Check(); err != nil {
+		if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 			return nil, err
 		}
 	}

@@ -120,7 +120,7 @@ func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcp
 // Make creates a file of any type.
 func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.DataAttrReply, error) {
 	if q.Fill != nil || q.ImageUid != 0 || q.ImageGid != 0 {
-		if err := s.cfg.Format013.Check(); err != nil {
+		if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 			return nil, err
 		}
 	}
@@ -140,7 +140,7 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 		Parent: q.Parent, Name: q.Name, Mode: q.Mode, Rdev: q.Rdev, Target: q.Target, Exclusive: q.Exclusive,
 		FullMode: q.FullMode, Nameless: q.Nameless, Linkable: q.Linkable, Fill: fill,
 		ImageUid: q.ImageUid, ImageGid: q.ImageGid,
-		Whiteout: q.Mode&file.TypeMask == file.CharDev && q.Rdev == 0 && s.cfg.Format012.Check() == nil,
+		Whiteout: q.Mode&file.TypeMask == file.CharDev && q.Rdev == 0 && s.cfg.Formats.Check(dc.Format012) == nil,
 	}}})
 	if err == nil && q.Session != 0 {
 		open.opened(q.Session, q.Opened, file.Ino(out.Attr.Ino))
@@ -177,7 +177,7 @@ func (s *Service) RemoveTree(ctx context.Context, q *dcpb.DataUnlinkRequest) (*d
 // Rename moves a name.
 func (s *Service) Rename(ctx context.Context, q *dcpb.DataRenameRequest) (*dcpb.DataAttrReply, error) {
 	whiteout := q.Flags&data.RenameWhiteout != 0
-	if err := s.cfg.Format012.Check(); whiteout && err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); whiteout && err != nil {
 		// EINVAL is what renameat2(2) gives for a flag that the filesystem does not support.
 		return nil, dc.Errorf(dc.Invalid, "rename", string(q.Name), "RENAME_WHITEOUT is not available yet: %v", err)
 	}

@@ -56,10 +56,10 @@ type Config struct {
 	Access  AccessConfig
 	Log     *slog.Logger // default: discard
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 	// HandOver, if set, calls HandOver on the leader of a group.
 	HandOver func(ctx context.Context, g dc.GroupID, term dc.Term, sessions []uint64) error
 }
@@ -83,6 +83,7 @@ var _ dcpb.DataServer = (*Service)(nil)
 
 // New makes the service. Its [Service.Kind] runs it; Deleter may be set later by [Service.SetDeleter], before the node serves.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -271,7 +272,7 @@ func (s *Service) version(c *command.DataCommand) (uint32, error) {
 	case data.CompactVersion:
 		return data.CompactVersion, s.cfg.Compact.allowed()
 	case data.WritebackVersion:
-		return data.WritebackVersion, s.cfg.Format012.Check()
+		return data.WritebackVersion, s.cfg.Formats.Check(dc.Format012)
 	}
 	if s.cfg.Full == nil {
 		return data.Version, nil

@@ -129,7 +129,7 @@ func (s *Service) admitOwner(
 }
 
 func (s *Service) catalogOf(r replica.Replica) (*catalog, error) {
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	t, err := s.termOf(r)

@@ -30,7 +30,7 @@ func trashUseCommand(used bool) *command.DataCommand {
 // announceTrash comes before a trash is set. It tells data/0, and then the groups that data/0 knows at that moment.
 func (s *Service) announceTrash(ctx context.Context, h *dcpb.Header) error {
 	r, _, err := s.admit("configure", h)
-	if err != nil || s.cfg.Format012.Check() != nil || s.cfg.Format013.Check() != nil {
+	if err != nil || s.cfg.Formats.Check(dc.Format012) != nil || s.cfg.Formats.Check(dc.Format013) != nil {
 		return err
 	}
 	var own uint32
@@ -75,7 +75,7 @@ type trashSurvey struct {
 func (k *trashKeeper) surveyTrashes(ctx context.Context) error {
 	v := &k.survey
 	lister, ok := k.s.cfg.Groups.(groupLister)
-	if !ok || k.s.cfg.Format013.Check() != nil || time.Now().Before(v.retryAt) {
+	if !ok || k.s.cfg.Formats.Check(dc.Format013) != nil || time.Now().Before(v.retryAt) {
 		return nil
 	}
 	if at := k.t.applied.Load(); at != v.seen {
@@ -110,5 +110,5 @@ func (k *trashKeeper) surveyTrashes(ctx context.Context) error {
 func (s *Service) tellTrashUse(rd storage.Reader, out *dcpb.DataSpaceReply) {
 	use := data.LoadTrashUse(rd)
 	out.TrashUnused = use != data.TrashUsed
-	out.ClusterTrashless = use == data.TrashNever || out.TrashUnused && s.cfg.Format012.Check() != nil
+	out.ClusterTrashless = use == data.TrashNever || out.TrashUnused && s.cfg.Formats.Check(dc.Format012) != nil
 }

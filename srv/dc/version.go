@@ -37,9 +37,9 @@ func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v[0], v[1], v[
 
 var (
 	// FormatVersion is the release whose formats this program writes once the cluster is finalized.
-	FormatVersion = Version{0, 13, 0}
+	FormatVersion = Format014.Version()
 	// PreviousFormatVersion is the release that can run beside this one, and again in its place, until then.
-	PreviousFormatVersion = Version{0, 12, 0}
+	PreviousFormatVersion = Format013.Version()
 )
 
 const runningSeparator = "-running-"

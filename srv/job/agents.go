@@ -73,7 +73,7 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 		}
 		if orders.Same = n.Revision == beat.Seen; !orders.Same {
 			l.ordered, orders.Removed = l.renewed, removedOn(n)
-			assign(n, orders, s.cfg.Format012.Check() == nil)
+			assign(n, orders, s.cfg.Formats.Check(dc.Format012) == nil)
 			if s.cfg.Auth.Rules().Enforce() {
 				containAll(orders)
 			}

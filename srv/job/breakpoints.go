@@ -51,7 +51,7 @@ func (c *Config) prepareBreakpoints(ctx context.Context, p dc.Principal, control
 		if !p.Daemon() {
 			return dc.Errorf(dc.Denied, "job.control", "", "breakpoints are set through /dc/debug")
 		}
-		return c.Format012.Check()
+		return c.Formats.Check(dc.Format012)
 	case verb == work.Control_THAW && c.Breakpoints != nil:
 		c.Breakpoints.BeforeThaw(ctx, control.Job)
 	}

@@ -24,7 +24,7 @@ func (c *Config) checkFreeze(f *work.Freeze) error {
 	case len(f.Reason) > MaxFreezeReasonBytes:
 		return dc.Errorf(dc.TooLarge, "", "", "the reason exceeds the limit of %d bytes", MaxFreezeReasonBytes)
 	}
-	return c.Format012.Check()
+	return c.Formats.Check(dc.Format012)
 }
 
 // hidePrivate removes from records that were just read what only those may see who may debug the job. The reason of a

@@ -133,7 +133,7 @@ func (s *Service) Images(ctx context.Context, r *dcpb.JobsImagesRequest) (*dcpb.
 	const op = "job.images"
 	t, p, err := s.admit(op, r.Header)
 	if err == nil {
-		err = cmp.Or(s.cfg.Format013.Check(), s.cfg.Auth.Authorize(p, dc.VerbRead, tree+"/.dc/images"))
+		err = cmp.Or(s.cfg.Formats.Check(dc.Format013), s.cfg.Auth.Authorize(p, dc.VerbRead, tree+"/.dc/images"))
 	}
 	if err != nil {
 		return nil, err

@@ -32,14 +32,14 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err != nil {
 		return nil, err
 	}
-	shut := s.cfg.Format012.Check()
+	shut := s.cfg.Formats.Check(dc.Format012)
 	var trees []string
 	if s.cfg.Trees != nil {
 		trees = s.cfg.Trees()
 	}
 	accepted, err := jobspec.ReadWithTrees(r.Spec, func() error { return shut }, trees)
 	if err == nil {
-		err = accepted.CheckFormat013(s.cfg.Format013)
+		err = accepted.CheckFormat013(s.cfg.Formats.Gate(dc.Format013))
 	}
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		c.Version.AnyLocal = (spec.HasLocalVolume() || len(spec.Publish) > 0) && s.cfg.mayBeAnybody(by.Principal)
 		c.Version.Delegation = delegation
 	}
-	if s.cfg.Format013.Check() == nil {
+	if s.cfg.Formats.Check(dc.Format013) == nil {
 		c.Shape.Ids = spec.SlurmIDs()
 	}
 	if err := cmp.Or(t.admitName(ctx, p, c), t.admitMemoryLimit(ctx, p.UID, spec)); err != nil {

@@ -44,10 +44,10 @@ type Config struct {
 	// Trees lists the directories below /dc, which a spec may name in mounts. Optional.
 	Trees func() []string
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 
 	// Auth judges requests by the policy. Without it the mode is open, and there are no rules.
 	Auth Authority
@@ -79,6 +79,7 @@ const (
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}

@@ -90,7 +90,7 @@ func judge(rules *policy.Rules, j *scheduler.Job) (held, void string) {
 // digestSubject makes the same spec from another administrator an update that replaces the tasks. Otherwise they would
 // keep the rights of the first one, and be killed when those are withdrawn. Only root's jobs have several subjects.
 func (t *term) digestSubject(c *command.JobsSubmit) error {
-	if c.Owner.Uid != 0 || t.cfg.Format013.Check() != nil {
+	if c.Owner.Uid != 0 || t.cfg.Formats.Check(dc.Format013) != nil {
 		return nil
 	}
 	subject := c.Version.Delegation.GetSubject()
@@ -113,7 +113,7 @@ func (c *Config) refreshRules(ctx context.Context, p dc.Principal) error {
 	auth, ok := c.Auth.(interface{ Refresh(context.Context) error })
 	v := via(p)
 	needsLogin := c.Auth.Rules().Enforce() || v.Worker || v.Unchecked || v.Admin
-	if !ok || p.Job != "" || v.Login == 0 || !needsLogin || c.Format013.Check() != nil {
+	if !ok || p.Job != "" || v.Login == 0 || !needsLogin || c.Formats.Check(dc.Format013) != nil {
 		return nil
 	}
 	if err := auth.Refresh(ctx); err != nil {

@@ -51,7 +51,7 @@ func toRead(value bool) dc.Right {
 // checkLoad has c refused unless the caller may put all its rows: as it is applied, or now if some replica cannot check.
 func (s *Service) checkLoad(ctx context.Context, h *dcpb.Header, who *command.KVCaller, c *command.KVLoad) error {
 	const op = "kv.load"
-	if who == nil || s.cfg.Format012.Check() == nil {
+	if who == nil || s.cfg.Formats.Check(dc.Format012) == nil {
 		c.Caller = who
 		return nil
 	}
@@ -65,7 +65,7 @@ func (s *Service) txn(
 	ctx context.Context, h *dcpb.Header, who *command.KVCaller, c *command.KVTxn,
 ) (*command.KVResult, error) {
 	const op = "kv.txn"
-	if who == nil || s.cfg.Format012.Check() == nil {
+	if who == nil || s.cfg.Formats.Check(dc.Format012) == nil {
 		c.Caller = who
 		return s.request(ctx, op, h, c)
 	}

@@ -126,7 +126,7 @@ func (t *term) splitLarge(ctx context.Context, table uint64, v *survey, hashed b
 		did, err := t.split(ctx, table, g.Start, func(in *kv.Range, row []byte, before uint64) bool {
 			return before >= g.Bytes/2 && !in.Joins(row) || before >= v.settings.GetRangeBytes()/4 && bytes.Equal(row, in.JoinedFrom)
 		})
-		if !did && err == nil && t.cfg.Format012.Check() == nil { // transactions may span ranges
+		if !did && err == nil && t.cfg.Formats.Check(dc.Format012) == nil { // transactions may span ranges
 			middle := func(_ *kv.Range, _ []byte, before uint64) bool { return before >= g.Bytes/2 }
 			did, err = t.split(ctx, table, g.Start, middle)
 		}

@@ -41,7 +41,7 @@ func (s *Service) Commit(ctx context.Context, r *dcpb.KVCommitRequest) (*command
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil { // the client has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil { // the client has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, opTxn, "", "%v", err)
 	}
 	t, err := s.termOf(rep.Group())

@@ -18,7 +18,7 @@ import (
 func (s *Service) changeIndexes(
 	ctx context.Context, h *dcpb.Header, asked *command.KVSetTable,
 ) (*dcpb.KVChangeReply, error) {
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	c := &command.KVSetTable{Table: asked.Table}
@@ -28,7 +28,7 @@ func (s *Service) changeIndexes(
 		}
 		c.CreateIndex = &command.KVIndexSpec{
 			Name: spec.Name, Text: spec.Text, Field: spec.Field, Unique: spec.Unique, Language: spec.Language,
-			Format013: s.cfg.Format013.Check() == nil,
+			Format013: s.cfg.Formats.Check(dc.Format013) == nil,
 		}
 	} else {
 		ctx, c.DropIndex = replica.Freeing(ctx), asked.DropIndex

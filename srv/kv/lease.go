@@ -99,7 +99,7 @@ func (s leaseService) admit(h *dcpb.Header) (*term, uint64, error) {
 		return nil, 0, dc.Errorf(dc.Unsupported, op, "", "this node grants no leases on rows")
 	}
 	r, who, err := s.kv.admit(op, h)
-	if err = cmp.Or(err, s.kv.cfg.Format012.Check()); err != nil {
+	if err = cmp.Or(err, s.kv.cfg.Formats.Check(dc.Format012)); err != nil {
 		return nil, 0, err
 	}
 	t, err := s.kv.termOf(r.Group())

@@ -54,7 +54,7 @@ func (s *Service) tablePerm(
 func (s *Service) changerOf(
 	ctx context.Context, h *dcpb.Header, table uint64, brought *command.KVOwner,
 ) (*command.KVCaller, error) {
-	if _, checked := rpc.Principal(h).Changer(); !checked || s.cfg.Format013.Check() != nil {
+	if _, checked := rpc.Principal(h).Changer(); !checked || s.cfg.Formats.Check(dc.Format013) != nil {
 		return nil, nil
 	}
 	return s.caller(ctx, h, table, brought)

@@ -28,7 +28,7 @@ const (
 
 // carryCommit is Carry for the commands of two-phase commit.
 func (s *Service) carryCommit(ctx context.Context, h *dcpb.Header, c *command.KVCommand) (*command.KVResult, error) {
-	if err := s.cfg.Format012.Check(); err != nil { // the sender has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil { // the sender has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, opTxn, "", "%v", err)
 	}
 	t, err := s.termOf(dc.GroupID(h.GetGroup()))

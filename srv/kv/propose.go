@@ -208,8 +208,8 @@ func (p *proposal) encode(ctx context.Context) (body []byte, release func(), err
 		latest = 1
 	}
 	c := kv.Command(cmp.Or(p.version, latest), p.op)
-	c.Origins = t.cfg.Format012.Check() == nil
-	c.AnyRanges, c.Format013, c.ElsewhereBytes = c.Origins, t.cfg.Format013.Check() == nil, p.elsewhereBytes
+	c.Origins = t.cfg.Formats.Check(dc.Format012) == nil
+	c.AnyRanges, c.Format013, c.ElsewhereBytes = c.Origins, t.cfg.Formats.Check(dc.Format013) == nil, p.elsewhereBytes
 	body = command.Append(nil, c)
 	checks, remotes, err := t.neededChecks(p.uniqueTables, body)
 	if p.encoded = err == nil; len(checks) == 0 {

@@ -113,7 +113,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 	var nowMs int64
 	if t := s.leaders.Of(g); t != nil {
 		last, nowMs = t.traffic.of(r.Table).last, t.r.Clock()
-		if r.DirLease && s.cfg.Format012.Check() == nil { // a leader of 0.11 would not wait
+		if r.DirLease && s.cfg.Formats.Check(dc.Format012) == nil { // a leader of 0.11 would not wait
 			reply.DirLeaseNs = int64(t.dirs.Grant(shortlease.Key{Table: r.Table}))
 		}
 	}

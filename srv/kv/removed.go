@@ -15,7 +15,7 @@ import (
 
 // removerOf returns the remover of a request if the table keeps removed rows, and otherwise 0.
 func (s *Service) removerOf(h *dcpb.Header, table, remover uint64) uint64 {
-	if remover == 0 || s.cfg.Format013.Check() != nil {
+	if remover == 0 || s.cfg.Formats.Check(dc.Format013) != nil {
 		return 0
 	}
 	r, err := s.cfg.Replicas.Leading(dc.GroupID(h.GetGroup()))

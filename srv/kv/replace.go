@@ -102,7 +102,7 @@ func (s *Service) checkCondition(ifRevision uint64) error {
 	if ifRevision == 0 {
 		return nil
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return dc.Errorf(dc.Unavailable, "kv.put", "", "%v", err)
 	}
 	return nil

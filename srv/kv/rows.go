@@ -223,7 +223,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 
 // limitToFormat clears what a replica of 0.12 would ignore. A client may see the gate open a moment before this node.
 func (s *Service) limitToFormat(c *command.KVPut) {
-	if s.cfg.Format013.Check() != nil {
+	if s.cfg.Formats.Check(dc.Format013) != nil {
 		c.Temporary, c.Reserve, c.Release = false, false, false
 	}
 }

@@ -24,7 +24,7 @@ type Safekeeper interface {
 func (s *Service) setSafeguards(
 	ctx context.Context, h *dcpb.Header, table uint64, c *command.SetSafeguards,
 ) (*dcpb.KVChangeReply, error) {
-	name, err := "", s.cfg.Format012.Check()
+	name, err := "", s.cfg.Formats.Check(dc.Format012)
 	if err == nil && s.cfg.Describe != nil {
 		name, _, err = s.describe(ctx, table)
 	}

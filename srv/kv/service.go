@@ -47,10 +47,10 @@ type Config struct {
 	Packs func() error
 	Log   *slog.Logger
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 	// Leases lets nodes keep rows under read leases. It must be the same on all replicas.
 	Leases bool
 
@@ -79,6 +79,7 @@ var _ dcpb.KVServer = (*Service)(nil)
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}

@@ -20,7 +20,7 @@ type getRequest interface {
 
 // mayLease needs the gate, because a successor that runs 0.11 would not wait for a lease.
 func (s *Service) mayLease(r getRequest) bool {
-	return r.GetShortLease() != nil && s.cfg.Format012.Check() == nil
+	return r.GetShortLease() != nil && s.cfg.Formats.Check(dc.Format012) == nil
 }
 
 // viewFor is view. It relies on clocks only for a caller that does so itself.
@@ -47,7 +47,7 @@ func (s *Service) grantShort(
 		return
 	}
 	leased := shortlease.Key{Table: r.GetTable(), Name: string(key), Expires: row.ExpiresMs != 0}
-	if s.cfg.Format013.Check() != nil { // a successor that runs 0.12 would not wait for a longer lease
+	if s.cfg.Formats.Check(dc.Format013) != nil { // a successor that runs 0.12 would not wait for a longer lease
 		reply.ShortLease = t.shortLeases.Grant(t.r.Group(), r.GetShortLease(), leased, asked)
 	} else if length := t.shortLeases.GrantLong(t.r.Group(), r.GetShortLease(), leased, asked); length > 0 {
 		reply.ShortLease, reply.ShortLeaseNs = true, int64(length)

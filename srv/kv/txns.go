@@ -21,7 +21,7 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil { // the client has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil { // the client has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, op, "", "%v", err)
 	}
 	if n := len(r.Txns); n == 0 || n > dc.MaxConvoy {

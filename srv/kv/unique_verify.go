@@ -21,7 +21,7 @@ const slowVerifyPoll = 30 * time.Second
 func (t *term) verifyUnique(ctx context.Context, table uint64) (againMs int64, err error) {
 	record := &command.KVTable{}
 	err = t.local(table, func(_ kv.Rows, open *kv.Table) { record = open.Record })
-	if record.Reverify && t.cfg.Format013.Check() == nil {
+	if record.Reverify && t.cfg.Formats.Check(dc.Format013) == nil {
 		return t.in(retryAfter), t.askToVerify(ctx, table, record.Home)
 	}
 	i := slices.IndexFunc(record.Indexes, kv.Unverified)

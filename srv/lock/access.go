@@ -32,7 +32,7 @@ func (s *Service) checkOwner(ctx context.Context, h *dcpb.Header, c *command.Loc
 	if p.UID == 0 {
 		return nil
 	}
-	if s.format012.Check() == nil {
+	if s.cfg.Formats.Check(dc.Format012) == nil {
 		c.Caller = caller(p)
 		return nil
 	}
@@ -49,7 +49,7 @@ func (s *Service) txn(
 	if p.UID == 0 {
 		return t.do(ctx, id, c)
 	}
-	if s.format012.Check() == nil {
+	if s.cfg.Formats.Check(dc.Format012) == nil {
 		c.Caller = caller(p)
 		return t.do(ctx, id, c)
 	}

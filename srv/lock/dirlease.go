@@ -3,6 +3,7 @@ package lock
 import (
 	"time"
 
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/shortlease"
 	"missingos/storage"
@@ -15,7 +16,7 @@ func isDir(rd storage.Reader, key shortlease.Key) bool {
 
 // leaseDir grants the directory lease that r asks for. It needs the gate, because a leader of 0.11 would not wait.
 func (s *Service) leaseDir(r *dcpb.LockStatRequest) time.Duration {
-	if !r.DirLease || r.Stale || r.At != 0 || s.format012.Check() != nil {
+	if !r.DirLease || r.Stale || r.At != 0 || s.cfg.Formats.Check(dc.Format012) != nil {
 		return 0
 	}
 	t, _, err := s.admit("lock.stat", r.Header)

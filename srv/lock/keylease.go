@@ -17,7 +17,7 @@ const opLease = "lock.lease"
 func (s *Service) admitToKeySpace(op string, h *dcpb.Header, dir string, verb dc.Verb) (*term, dc.Principal, error) {
 	t, p, err := s.admit(op, h)
 	if err == nil {
-		err = s.cfg.Format013.Check()
+		err = s.cfg.Formats.Check(dc.Format013)
 	}
 	if err == nil {
 		err = lock.CheckPath(op, dir)

@@ -31,7 +31,7 @@ func (s *Service) Keys(ctx context.Context, r *dcpb.LockKeysRequest) (*dcpb.Lock
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format013.Check(); err != nil { // the client has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format013); err != nil { // the client has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, opKeys, "", "%v", err)
 	}
 	if n := len(r.Calls); n == 0 || n > dc.MaxConvoy {

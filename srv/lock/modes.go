@@ -38,7 +38,7 @@ func (s *Service) authorize(t *term, name string, h *dcpb.Header, op any) error 
 			return err
 		}
 	}
-	if s.cfg.Format013.Check() != nil {
+	if s.cfg.Formats.Check(dc.Format013) != nil {
 		return t.checkChange(name, h, op)
 	}
 	switch who := changerOf(h); c := op.(type) {
@@ -81,7 +81,7 @@ func checkEarly(rd storage.Reader, name string, who *command.LockCaller, op any)
 func (s *Service) authorizeBatch(t *term, r *dcpb.LockBatchRequest) error {
 	const op = "lock.batch"
 	who := changerOf(r.Header)
-	if r.Batch.CheckedFor = who; s.cfg.Format013.Check() != nil {
+	if r.Batch.CheckedFor = who; s.cfg.Formats.Check(dc.Format013) != nil {
 		r.Batch.CheckedFor = nil
 	}
 	if !untrusted(r.Header) || r.Batch.CheckedFor != nil && len(r.Replacements) == 0 {

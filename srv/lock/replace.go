@@ -83,7 +83,7 @@ func (s *Service) checkRowLock(names ...string) error {
 	if !slices.ContainsFunc(names, dc.IsRowLock) {
 		return nil
 	}
-	if err := s.format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return dc.Errorf(dc.Unavailable, "lock.acquire", "", "%v", err)
 	}
 	return nil

@@ -18,7 +18,7 @@ func ttlOf(se *command.LockSession) time.Duration {
 
 // logRestart logs the step of a planned restart that a keep-alive names, and returns the session after it.
 func (s *Service) logRestart(ctx context.Context, t *term, r *dcpb.LockKeepAliveRequest) (*command.LockSession, error) {
-	if err := s.cfg.Format013.Check(); err != nil { // the client has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format013); err != nil { // the client has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, "lock.session", "", "%v", err)
 	}
 	c := &command.LockRestartSession{Session: r.Session, Serial: r.Serial, FirstOwner: r.FirstOwner}

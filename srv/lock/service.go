@@ -28,10 +28,10 @@ type Config struct {
 	// LeanHistory says the same of the form that history has since 0.10, which commands then do without.
 	LeanHistory func() error
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 
 	// These are needed for the rows of Guard. client.Meta and client.KV have the two functions, for the locks of rows.
 	Auth     *cache.Cache
@@ -53,7 +53,6 @@ type Service struct {
 	lean    func() error
 
 	cfg          Config
-	format012    dc.Gate
 	replacements gate.Replacements
 
 	leaders replica.Leaders[term]
@@ -67,6 +66,7 @@ var _ dcpb.LockServer = (*Service)(nil)
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -77,7 +77,7 @@ func New(cfg Config) *Service {
 		cfg.LeanHistory = func() error { return nil }
 	}
 	return &Service{
-		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory, format012: cfg.Format012, cfg: cfg,
+		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory, cfg: cfg,
 		hubs: map[dc.GroupID]*hub{}, copies: map[dc.GroupID]replica.Replica{},
 	}
 }

@@ -20,7 +20,7 @@ type statRequest interface {
 
 // mayLease needs the gate, because a successor that runs 0.11 would not wait for a lease.
 func (s *Service) mayLease(r statRequest) bool {
-	return r.GetShortLease() != nil && s.format012.Check() == nil
+	return r.GetShortLease() != nil && s.cfg.Formats.Check(dc.Format012) == nil
 }
 
 // viewFor is view. It relies on clocks only for a caller that does so itself.

@@ -20,7 +20,7 @@ func (s *Service) Txns(ctx context.Context, r *dcpb.LockTxnsRequest) (*dcpb.Lock
 	if err != nil {
 		return nil, err
 	}
-	if err := s.format012.Check(); err != nil { // the client has seen the gate open, and tries again
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil { // the client has seen the gate open, and tries again
 		return nil, dc.Errorf(dc.Unavailable, op, "", "%v", err)
 	}
 	if n := len(r.Txns); n == 0 || n > dc.MaxConvoy {
@@ -77,7 +77,7 @@ func (s *Service) checkTxns(ctx context.Context, c *guard.Call, r *dcpb.LockTxns
 
 func (s *Service) txnCommand(p dc.Principal, r *dcpb.LockTxnRequest) *command.LockTxn {
 	c := &command.LockTxn{Uid: p.UID, Gid: p.GID, Then: operations(r.Then), Otherwise: operations(r.Otherwise)}
-	if s.cfg.Format013.Check() == nil {
+	if s.cfg.Formats.Check(dc.Format013) == nil {
 		c.Umask = p.Umask
 	}
 	for _, x := range r.Conditions {

@@ -27,7 +27,7 @@ func (a authorityServer) Sign(_ context.Context, req *dcpb.CertSignRequest) (*dc
 	if _, err := rpc.Authorize(req.Header, dc.VerbAdmin, ""); err != nil {
 		return nil, dc.Wrap(err, op, "")
 	}
-	if err := a.s.cfg.Format012.Check(); err != nil {
+	if err := a.s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	id, lifetime := dc.NodeID(req.Node), time.Duration(req.LifetimeMs)*time.Millisecond
@@ -77,7 +77,7 @@ func (s *Service) issue(
 	if err != nil {
 		return nil, err
 	}
-	if s.cfg.Format012.Check() != nil && !n.Worker {
+	if s.cfg.Formats.Check(dc.Format012) != nil && !n.Worker {
 		return ca.Sign(csr, node) // release 0.11 cannot renew
 	}
 	phase := c.Authority.GetPhase()
@@ -95,7 +95,7 @@ func (a authorityServer) RecordKey(
 	if err != nil {
 		return nil, err
 	}
-	if err := a.s.cfg.Format012.Check(); err != nil {
+	if err := a.s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	csr, err := pki.ParseRequest(req.Csr)
@@ -114,7 +114,7 @@ func (a authorityServer) Rotate(ctx context.Context, req *dcpb.CertRotateRequest
 	if err != nil {
 		return nil, err
 	}
-	if err := a.s.cfg.Format012.Check(); err != nil {
+	if err := a.s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	_, err = t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{

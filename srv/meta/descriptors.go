@@ -76,7 +76,7 @@ func (s *Service) SetPerm(ctx context.Context, req *dcpb.MetaSetPermRequest) (*d
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Format012.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	set := &command.MetaSetPerm{

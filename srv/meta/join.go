@@ -29,7 +29,7 @@ func (s *Service) tokenUses(uses uint32) (uint32, error) {
 	case uses > MaxTokenUses:
 		return 0, dc.Errorf(dc.Invalid, "mint token", "", "%d uses exceed the limit of %d", uses, MaxTokenUses)
 	}
-	return uses, dc.Wrap(s.cfg.Format012.Check(), "mint a token for several nodes", "")
+	return uses, dc.Wrap(s.cfg.Formats.Check(dc.Format012), "mint a token for several nodes", "")
 }
 
 // checkJoiner refuses a node that the cluster could not reach; dc.Again if its call back has failed. The token is
@@ -107,5 +107,5 @@ func (s *Service) checkTokenRole(req *dcpb.MetaMintTokenRequest) error {
 		return dc.Errorf(dc.TooLarge, "mint token", "", "%d labels exceed the limit of %d",
 			len(req.Labels), meta.MaxLabels)
 	}
-	return dc.Wrap(s.cfg.Format012.Check(), "mint a worker's token", "")
+	return dc.Wrap(s.cfg.Formats.Check(dc.Format012), "mint a worker's token", "")
 }

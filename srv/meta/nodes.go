@@ -79,7 +79,7 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	}
 	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{Op: &command.MetaCommand_Admit{Admit: &command.MetaAdmit{
 		Hash: req.Hash, KeyHash: pki.KeyHash(csr), Name: req.Name, Address: req.Address,
-		ReleaseToken: s.cfg.Format012.Check() == nil,
+		ReleaseToken: s.cfg.Formats.Check(dc.Format012) == nil,
 	}}})
 	if err != nil {
 		return nil, err

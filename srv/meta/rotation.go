@@ -153,7 +153,8 @@ func (a authorityServer) Status(ctx context.Context, req *dcpb.CertStatusRequest
 		return nil, err
 	}
 	reply := &dcpb.CertStatusReply{
-		Authority: DescribeAuthority(ca.Info()), Renewing: a.s.cfg.Format012.Check() == nil, NowMs: t.replica.Clock(),
+		Authority: DescribeAuthority(ca.Info()), Renewing: a.s.cfg.Formats.Check(dc.Format012) == nil,
+		NowMs: t.replica.Clock(),
 	}
 	reply.Authority.Rotations = c.Authority.GetRotations()
 	if meta.Rotating(c) {

@@ -52,7 +52,9 @@ type Config struct {
 	// never emptied.
 	EndTrash func(context.Context, *command.MetaDescriptor) error
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 restricts Formats further. New code sets only Formats.
 	Format012 dc.Gate
 	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs
 	// it.
@@ -83,6 +85,7 @@ var _ dcpb.MetaServer = (*Service)(nil)
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012)
 	if cfg.DeadAfter == 0 {
 		cfg.DeadAfter = defaultDeadAfter
 	}

@@ -81,7 +81,7 @@ func checkTrashNames(kind string, names ...string) error {
 
 func (v trashServer) Leave(ctx context.Context, req *dcpb.DroppedLeaveRequest) (*dcpb.DroppedReply, error) {
 	t, p, err := v.s.admit("trash", req.Header, false)
-	if err = cmp.Or(err, v.s.cfg.Format012.Check(), checkTrashNames(req.Kind, req.RestoreAs)); err != nil {
+	if err = cmp.Or(err, v.s.cfg.Formats.Check(dc.Format012), checkTrashNames(req.Kind, req.RestoreAs)); err != nil {
 		return nil, err
 	}
 	return &dcpb.DroppedReply{}, v.s.leaveTrash(ctx, t, rpc.RequestID(req.Header), &command.MetaLeaveTrash{

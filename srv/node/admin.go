@@ -52,8 +52,9 @@ func (a *adminServer) Status(ctx context.Context, _ *dcpb.AdminStatusRequest) (*
 func (n *Node) newStatus() *dcpb.AdminStatusReply {
 	return &dcpb.AdminStatusReply{
 		Cluster: n.id.Cluster, Version: Version + " (" + Commit + ")", Node: n.id.Name, Mount: n.mountPath(),
-		FormatVersion: n.directory.formatVersion().String(), Finalized: n.allowsFormat013() == nil,
-		Restoring: n.directory.snapshot().UnfinishedRestore(),
+		FormatVersion: n.directory.formatVersion().String(),
+		Finalized:     !n.directory.finalizedTo().Before(dc.FormatVersion),
+		Restoring:     n.directory.snapshot().UnfinishedRestore(),
 	}
 }
 

@@ -39,7 +39,7 @@ func (a certAdmin) Status(ctx context.Context, req *dcpb.CertStatusRequest) (rep
 	own, oldLeader := n.id.Certificate(), errors.Is(err, dc.Unsupported) // release 0.11 does not know the call
 	reply = &dcpb.CertStatusReply{
 		Stale: !oldLeader, Authority: meta.DescribeAuthority(own.Authority()),
-		Renewing: n.allowsFormat012() == nil, NowMs: n.clock.now().UnixMilli(),
+		Renewing: n.allowsFormat(dc.Format012) == nil, NowMs: n.clock.now().UnixMilli(),
 		Nodes: []*dcpb.CertNode{{
 			Id: uint64(n.id.Node), Name: n.id.Name, Up: true, ExpiresMs: own.Expires().UnixMilli(),
 			Current: own.Epoch >= n.certs.epoch.Load(), Failure: n.certs.failure(),
@@ -56,7 +56,7 @@ func (a certAdmin) Status(ctx context.Context, req *dcpb.CertStatusRequest) (rep
 
 // Rotate has meta's leader begin a rotation.
 func (a certAdmin) Rotate(ctx context.Context, _ *dcpb.CertRotateRequest) (*dcpb.CertRotateReply, error) {
-	if a.n.allowsFormat012() != nil {
+	if a.n.allowsFormat(dc.Format012) != nil {
 		return nil, dc.Errorf(dc.Unsupported, "rotate authority", "",
 			"release 0.11 cannot renew certificates: upgrade all nodes and run `dcctl upgrade finalize` first")
 	}

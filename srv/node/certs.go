@@ -150,7 +150,7 @@ func (c *certs) needed() bool { return c.unsaved.Load() || c.replaceable() }
 // replaceable tells whether the node should ask for another certificate.
 func (c *certs) replaceable() bool {
 	own := c.n.id.Certificate()
-	return c.outdated() || c.epoch.Load() > own.Epoch || c.n.allowsFormat012() == nil && c.due(own.Terms)
+	return c.outdated() || c.epoch.Load() > own.Epoch || c.n.allowsFormat(dc.Format012) == nil && c.due(own.Terms)
 }
 
 // outdated tells whether a peer has shown a certificate by which it may refuse this node's.

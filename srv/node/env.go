@@ -27,7 +27,7 @@ func (n *Node) newEnv() *tree.Env {
 				Free: now.free.bytes, Total: now.totalBytes, Reserve: now.reserve.bytes, Shortage: now.shortage,
 			}
 		},
-		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
+		Formats: n.formats(), Format012: n.formats().Gate(dc.Format012), Format013: n.formats().Gate(dc.Format013),
 		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
 		Authorize: n.auth.Authorize, Auth: n.auth, Audit: n.trees.audit,
 		Client: n.client, Meta: n.meta,

@@ -6,60 +6,60 @@ import (
 	"missingos/srv/tree"
 )
 
-// The formats of 0.12 have one gate, and so have those of 0.13. The operator opens them (format.go).
+// The formats of each release since 0.12 have one gate. The operator opens them (format.go).
 //
-// A tree gets the gate of 0.13 as [tree.Env].Format013, and passes it on in the Config of its services. A part that
-// this package makes, such as the client or the consensus host, gets n.allowsFormat013 in a Config field Format013,
-// beside Format012. Call Check on it before proposing or sending anything that 0.12 cannot safely ignore. In tests,
-// cluster.Format012() starts a cluster in which only that gate is closed.
-//
-// A [tree.Feature] of an earlier release is allowed once every member, up or down, has registered a version that has
-// it. The leader of the meta group admits and registers no node that is older than all others, so what was allowed once
-// stays so. The features of a tree are in its wiring file.
-var fencedWrites = tree.Feature{Name: "writes under a fencing token", Since: dc.Version{0, 2, 0}}
+// All gates are in one [dc.Formats]. A tree gets it from [tree.Env.Gates], and passes it on in the Config of its
+// services. Call Check(dc.Format014) on it before proposing or sending anything that 0.13 cannot safely ignore. In
+// tests, cluster.Format(dc.Format013) starts a cluster in which only that gate is closed.
 
 var (
 	// format011 is the format version of a cluster that has never been finalized.
 	format011 = dc.Version{0, 11, 0}
-	format012 = dc.Version{0, 12, 0}
-	format013 = dc.Version{0, 13, 0}
+	format012 = dc.Format012.Version()
 
-	errNeedsFormat012, errNeedsFormat013 = needsFormat(format012), needsFormat(format013)
+	// errNeedsFormat has the answer of each closed gate, so that asking allocates nothing.
+	errNeedsFormat = formatErrors()
 )
 
-func needsFormat(v dc.Version) error {
+func formatErrors() map[dc.Format]error {
+	errs := map[dc.Format]error{}
+	for f := dc.Format012; !dc.FormatVersion.Before(f.Version()); f++ {
+		errs[f] = needsFormat(f)
+	}
+	return errs
+}
+
+func needsFormat(f dc.Format) error {
 	return dc.Errorf(dc.Unsupported, "", "", "this needs the formats of %s, and the upgrade is not finalized: when "+
-		"all nodes run %s, run `dcctl upgrade finalize`", v, dc.FormatVersion)
+		"all nodes run %s, run `dcctl upgrade finalize`", f.Version(), dc.FormatVersion)
 }
 
-// allowsFormat012 and allowsFormat013 are the [dc.Gate] functions that the services and the client of this node get.
-// Every small write asks, so they take no lock.
-func (n *Node) allowsFormat012() error { return n.directory.allowsFormat012() }
+// formats is what the services and the client of this node get.
+func (n *Node) formats() dc.Formats { return dc.NewFormats(n.allowsFormat) }
 
-func (n *Node) allowsFormat013() error { return n.directory.allowsFormat013() }
+func (n *Node) allowsFormat(f dc.Format) error { return n.directory.allowsFormat(f) }
 
-func (d *directory) allowsFormat012() error {
-	if d.finalizedTo().Before(format012) {
-		return errNeedsFormat012
+// allowsFormat is the gate of f. Every small write asks, so it takes no lock.
+func (d *directory) allowsFormat(f dc.Format) error {
+	if !d.finalizedTo().Before(f.Version()) {
+		return nil
 	}
-	return nil
-}
-
-func (d *directory) allowsFormat013() error {
-	if d.finalizedTo().Before(format013) {
-		return errNeedsFormat013
+	if err, ok := errNeedsFormat[f]; ok {
+		return err
 	}
-	return nil
+	return needsFormat(f)
 }
 
 // registeredVersion is the version that this node registers.
 func (n *Node) registeredVersion() string {
-	if n.allowsFormat012() == nil {
+	if n.allowsFormat(dc.Format012) == nil {
 		return Version
 	}
 	return dc.UnfinalizedVersion(Version)
 }
 
+// gate is [tree.Env].Gate, which no built-in tree uses. It is open once every member, up or down, has registered a
+// version that has f.
 func (d *directory) gate(f tree.Feature) dc.Gate { return func() error { return d.allows(f) } }
 
 // versionsKnown tells whether some node has said which release it runs. A development build does not wait for that.

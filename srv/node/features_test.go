@@ -6,9 +6,11 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/tree"
 )
 
 func TestAFeatureWaitsForAllNodes(t *testing.T) {
+	feature := tree.Feature{Name: "a feature", Since: dc.Version{0, 2, 0}}
 	for _, tc := range []struct {
 		versions []string
 		refused  bool
@@ -25,7 +27,7 @@ func TestAFeatureWaitsForAllNodes(t *testing.T) {
 		}
 		m.Nodes = append(m.Nodes, &dcpb.MetaMapNode{Id: 99, Version: "0.0.1", Removed: true})
 		d := newDirectory(1, t.TempDir(), m, slog.New(slog.DiscardHandler))
-		if err := d.allows(fencedWrites); (dc.KindOf(err) == dc.Unsupported) != tc.refused || (err != nil) != tc.refused {
+		if err := d.allows(feature); (dc.KindOf(err) == dc.Unsupported) != tc.refused || (err != nil) != tc.refused {
 			t.Errorf("%q: %v", tc.versions, err)
 		}
 	}

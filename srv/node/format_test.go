@@ -36,14 +36,16 @@ func startFormat(t *testing.T, dir string, store *markedStore) *format {
 
 // formatState is what a directory lets run, and which gates are open.
 type formatState struct {
-	file                         string
-	refuses011, open012, open013 bool
+	file       string
+	refuses011 bool
+	openGates  int
 }
 
 var (
 	at011 = formatState{}
-	at012 = formatState{"0.12.0\n", true, true, false}
-	at013 = formatState{"0.13.0\n", true, true, true}
+	at012 = formatState{"0.12.0\n", true, 1}
+	at013 = formatState{"0.13.0\n", true, 2}
+	at014 = formatState{"0.14.0\n", true, 3}
 )
 
 func (f *format) state() formatState {
@@ -51,7 +53,11 @@ func (f *format) state() formatState {
 	defer f.mu.Unlock()
 	d := f.directory
 	file, _ := os.ReadFile(filepath.Join(d.dir, formatFile))
-	return formatState{string(file), f.store.RefusesOlder(), d.allowsFormat012() == nil, d.allowsFormat013() == nil}
+	state := formatState{file: string(file), refuses011: f.store.RefusesOlder()}
+	for format := dc.Format012; d.allowsFormat(format) == nil; format++ {
+		state.openGates++
+	}
+	return state
 }
 
 func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
@@ -97,23 +103,28 @@ func TestAPreparedNodeFollowsTheOutcome(t *testing.T) {
 		restart()
 		answer("no quorum", outcome{err: dc.Unavailable}, formatState{refuses011: true})
 		answer("refused", outcome{}, at011)
-		prepare(format013)
+		prepare(dc.Format013.Version())
 		restart()
 		answer("no quorum", outcome{err: dc.Unavailable},
-			formatState{"0.13.0-prepared-from-0.11.0\n", true, false, false})
+			formatState{"0.13.0-prepared-from-0.11.0\n", true, 0})
 		answer("a leader of 0.11", outcome{err: dc.Unsupported}, at011)
 		prepare(format012)
 		answer("a leader of 0.12 has finalized", outcome{format: "0.12.0"}, at012)
 
-		prepared := formatState{"0.13.0-prepared-from-0.12.0\n", true, true, false}
-		prepare(format013)
+		prepared := formatState{"0.13.0-prepared-from-0.12.0\n", true, 1}
+		prepare(dc.Format013.Version())
 		restart()
 		answer("no quorum", outcome{err: dc.Unavailable}, prepared)
 		answer("refused", outcome{format: "0.12.0"}, at012)
-		prepare(format013)
-		prepare(format013)
+		prepare(dc.Format013.Version())
+		prepare(dc.Format013.Version())
 		answer("the answer about an earlier attempt", outcome{format: "0.12.0"}, prepared)
 		answer("finalized", outcome{format: "0.13.0"}, at013)
+
+		prepare(dc.FormatVersion)
+		restart()
+		answer("no quorum", outcome{err: dc.Unavailable}, formatState{"0.14.0-prepared-from-0.13.0\n", true, 2})
+		answer("finalized", outcome{format: "0.14.0"}, at014)
 	})
 }
 
@@ -123,7 +134,7 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 	for i, step := range []struct {
 		format string
 		want   formatState
-	}{{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}} {
+	}{{"", at011}, {"0.12.0", at012}, {"", at012}, {"0.13.0", at013}, {"0.12.0", at013}, {"0.14.0", at014}} {
 		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Format: step.format}}
 		f.directory.apply(&dcpb.MetaWatchReply{Reset_: true, Map: &dcpb.MetaMap{Version: uint64(i + 1), Groups: groups}})
 		if got := f.state(); got != step.want {
@@ -134,7 +145,7 @@ func TestTheGatesStayOpenWhateverTheMapSays(t *testing.T) {
 			t.Fatalf("the start after map %d: got %+v, want %+v", i, got, step.want)
 		}
 	}
-	for _, text := range []string{"0.14.0\n", "0.14.0-prepared-from-0.13.0\n"} {
+	for _, text := range []string{"0.15.0\n", "0.15.0-prepared-from-0.14.0\n"} {
 		if err := os.WriteFile(filepath.Join(dir, formatFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

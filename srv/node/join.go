@@ -68,7 +68,12 @@ func InitUnfinalized(dir, listen, name, mount string) (*pki.Identity, error) {
 
 // InitFormat012 is Init for tests. The cluster is like one of release 0.12 whose nodes have been upgraded.
 func InitFormat012(dir, listen, name, mount string) (*pki.Identity, error) {
-	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.initAs(format012.String())
+	return InitFormat(dc.Format012, dir, listen, name, mount)
+}
+
+// InitFormat is Init for tests. The cluster is like one of the release of f whose nodes have been upgraded.
+func InitFormat(f dc.Format, dir, listen, name, mount string) (*pki.Identity, error) {
+	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.initAs(f.Version().String())
 	return id, err
 }
 

@@ -101,7 +101,7 @@ var errNoKeeper = errors.New("no keeper is wanted yet")
 
 // startKeeper starts none before the cluster is finalized: a daemon of 0.12 would take its mount for a live one.
 func (n *Node) startKeeper(m *fs.Mounted) (*keeper.Keeper, error) {
-	if len(n.cfg.Keeper) == 0 || n.allowsFormat013() != nil {
+	if len(n.cfg.Keeper) == 0 || n.allowsFormat(dc.Format013) != nil {
 		return nil, errNoKeeper
 	}
 	var started *keeper.Keeper

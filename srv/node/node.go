@@ -28,7 +28,6 @@ import (
 	"missingos/srv/pki"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
-	"missingos/srv/tree/builtin"
 	"missingos/storage"
 	"missingos/storage/command"
 	metamachine "missingos/storage/machine/meta"
@@ -190,10 +189,9 @@ func (n *Node) open() (net.Listener, error) {
 		nodes = n.cfg.WrapNodes(nodes)
 	}
 	n.client = client.New(client.Config{
-		Format012: n.allowsFormat012, Format013: n.allowsFormat013,
+		Formats:     n.formats(),
 		Unreachable: n.links.unreachable, NeedPrincipal: true,
 		Node: n.id.Node, Nodes: nodes, Directory: n.directory, Now: n.clock.now, Log: n.log,
-		Fences: n.directory.gate(fencedWrites), LockBatches: n.directory.gate(builtin.LockBatches),
 	})
 	n.meta = client.NewMeta(n.client)
 	n.openAuth()
@@ -207,7 +205,7 @@ func (n *Node) open() (net.Listener, error) {
 	})
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
-		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
+		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
 		kinds: map[string]replica.Kind{}, makeRoom: n.space.makeRoom,
 		full: n.space.isFull, nearlyFull: n.space.isNearlyFull,
@@ -399,7 +397,7 @@ func (n *Node) founded(m *member) bool {
 // entries, so all must have room while there may be one.
 func (n *Node) mayGrow(m *member) error {
 	if rec, ok := n.directory.group(m.id); ok {
-		if err := n.space.checkOthers(rec.Nodes); err != nil && n.allowsFormat013() != nil {
+		if err := n.space.checkOthers(rec.Nodes); err != nil && n.allowsFormat(dc.Format013) != nil {
 			return err
 		}
 	}

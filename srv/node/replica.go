@@ -12,23 +12,21 @@ import (
 	"missingos/consensus"
 	"missingos/srv/dc"
 	"missingos/srv/replica"
-	"missingos/srv/tree"
 	"missingos/storage"
 	"missingos/storage/command"
 )
 
 // A member is this node's replica of one group: agreement and disk together.
 type member struct {
-	id     dc.GroupID
-	kind   replica.Kind
-	dir    string
-	shard  *storage.Shard
-	group  *consensus.Group
-	ready  chan struct{} // closed when group is set: it may lead before Open has returned
-	grow   func() error  // says dc.NoSpace when the state may not grow any more
-	allows func(tree.Feature) error
-	timed  func(context.Context) // nil, or clock.ready
-	holds  func(ctx context.Context, f dc.Fence) error
+	id    dc.GroupID
+	kind  replica.Kind
+	dir   string
+	shard *storage.Shard
+	group *consensus.Group
+	ready chan struct{}         // closed when group is set: it may lead before Open has returned
+	grow  func() error          // says dc.NoSpace when the state may not grow any more
+	timed func(context.Context) // nil, or clock.ready
+	holds func(ctx context.Context, f dc.Fence) error
 
 	opened time.Time
 	woken  []dc.NodeID // non-voters that were added a second time; of membership.lead
@@ -40,7 +38,7 @@ type member struct {
 var _ replica.Replica = (*member)(nil)
 
 func newMember(id dc.GroupID, kind replica.Kind, dir string) *member {
-	return &member{id: id, kind: kind, dir: dir, ready: make(chan struct{}), opened: time.Now(), client: rand.Uint64() | 1, grow: func() error { return nil }, allows: func(tree.Feature) error { return nil }}
+	return &member{id: id, kind: kind, dir: dir, ready: make(chan struct{}), opened: time.Now(), client: rand.Uint64() | 1, grow: func() error { return nil }}
 }
 
 // Group implements replica.Replica.
@@ -87,9 +85,6 @@ func (m *member) admit(ctx context.Context, f dc.Fence) error {
 	if f.Lock == "" || f.Token == 0 || len(f.Lock) > dc.MaxFenceLockBytes {
 		return dc.Errorf(dc.Invalid, "fence", f.Lock, "a fence needs a token and a lock path of up to %d bytes",
 			dc.MaxFenceLockBytes)
-	}
-	if err := m.allows(fencedWrites); err != nil {
-		return err
 	}
 	if seen, err := m.shard.Fence(f.Lock); err != nil {
 		return cmp.Or(m.right(), err)

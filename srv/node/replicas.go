@@ -16,7 +16,6 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/longlock"
 	"missingos/srv/replica"
-	"missingos/srv/tree"
 )
 
 const (
@@ -35,7 +34,6 @@ type replicas struct {
 	lead   func(ctx context.Context, m *member)        // run beside a kind's own Lead
 	grow   func(m *member) error                       // says dc.NoSpace when a group's state may not grow any more
 	timed  func(context.Context)                       // comes before each proposal
-	allows func(tree.Feature) error                    // says dc.Unsupported while a node runs a version that does not know it
 	holds  func(ctx context.Context, f dc.Fence) error // says dc.Stale when a lock is not held under a fencing token
 	fatal  func(error)
 	log    *slog.Logger
@@ -63,7 +61,7 @@ var errMapUnconfirmed = errors.New("an empty replica is not made before the clus
 // gate counts as closed only by a confirmed map. Waiting costs nothing: members change only while meta has a leader.
 func (d *directory) allowsIncarnations() error {
 	confirmed := d.fresh(mapFreshness) // first, so that the gate is that of the confirmed map or a later one
-	err := d.allowsFormat012()
+	err := d.allowsFormat(dc.Format012)
 	if !confirmed && err != nil {
 		return errMapUnconfirmed
 	}
@@ -161,7 +159,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 		return errMapUnconfirmed // before any file is made
 	}
 	m := newMember(g, kind, r.path(g))
-	m.holds, m.allows, m.timed = r.holds, r.allows, r.timed
+	m.holds, m.timed = r.holds, r.timed
 	// A destruction that could not be finished must be before the new replica begins: the next start would finish it on that one's log.
 	if _, err := os.Stat(m.dir + goneMark); err == nil {
 		if err := r.remove(g, m.dir+goneMark); err != nil {

@@ -145,7 +145,7 @@ func (d *dealer) round(ctx context.Context) (time.Duration, error) {
 		if err != nil {
 			return err
 		}
-		round.Backlogs = d.t.cfg.Format013.Check() == nil
+		round.Backlogs = d.t.cfg.Formats.Check(dc.Format013) == nil
 		requests = d.play(round, requests)
 		deal, err = round.End(waiting)
 		return err

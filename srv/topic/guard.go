@@ -258,7 +258,7 @@ func (a *access) checkBatch(part *command.TopicPart) error {
 	}
 	flags, err := batch.Inspect(part.Batch)
 	if err == nil && flags != 0 {
-		err = a.s.cfg.Format013.Check()
+		err = a.s.cfg.Formats.Check(dc.Format013)
 	}
 	return err
 }

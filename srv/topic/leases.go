@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/shortlease"
 	"missingos/storage"
@@ -16,7 +17,7 @@ import (
 // leaseDir grants the directory lease that r asks for. It needs the gate, because a leader of 0.11 would not wait.
 // A temporary topic gets none, because a timer drops it.
 func (t *term) leaseDir(r *dcpb.TopicStatRequest) time.Duration {
-	if !r.DirLease || t.cfg.Format012.Check() != nil {
+	if !r.DirLease || t.cfg.Formats.Check(dc.Format012) != nil {
 		return 0
 	}
 	temporary := false
@@ -57,6 +58,6 @@ func (t *term) keepsLeased(c *command.TopicCommand) (keeps bool) {
 // leaseEnds grants the short lease that r asks for, on the ends of the partitions that were read since asked.
 func (t *term) leaseEnds(r *dcpb.TopicStatRequest, asked time.Time) bool {
 	holder := &dcpb.ShortLeaseRequest{Seq: math.MaxUint64} // no request gives it up, not even one of the reader's node
-	return r.ShortLease && t.cfg.Format012.Check() == nil &&
+	return r.ShortLease && t.cfg.Formats.Check(dc.Format012) == nil &&
 		t.ends.Grant(t.replica.Group(), holder, shortlease.Key{Table: r.Topic}, asked)
 }

@@ -37,7 +37,7 @@ func (s *Service) Coordinate(ctx context.Context, g dc.GroupID) (epoch uint64, o
 	if t == nil || !t.serving.Load() {
 		return 0, nil, notLeading(g)
 	}
-	if err := s.cfg.Format013.Check(); err != nil {
+	if err := s.cfg.Formats.Check(dc.Format013); err != nil {
 		return 0, nil, err
 	}
 	result, err := t.decide(ctx, &command.TopicCommand{Op: &command.TopicCommand_Coordinate{Coordinate: true}})

@@ -17,7 +17,7 @@ import (
 // propose replicates the topic and operation of c. If c is a publish, its quotas name the topics that have one.
 func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCommand) (*command.TopicResult, error) {
 	proposed := &command.TopicCommand{Version: topic.Version, Group: uint64(t.replica.Group()), Topic: c.Topic, Op: c.Op}
-	proposed.Sequence, proposed.IndexTimestamps = c.Sequence, t.cfg.Format013.Check() == nil
+	proposed.Sequence, proposed.IndexTimestamps = c.Sequence, t.cfg.Formats.Check(dc.Format013) == nil
 	f := &gate.Command{ID: id, KeepsDirs: func() bool { return t.keepsLeased(c) }}
 	f.Dirs, f.Values = footprintOf(c)
 	f.Measure = func(ctx context.Context) (err error) {

@@ -29,7 +29,7 @@ type Safekeeper interface {
 func (s *Service) safeguardsBy(
 	ctx context.Context, who dc.Principal, id uint64, c *command.SetSafeguards,
 ) (*command.TopicCommand_Safeguards, error) {
-	name, err := "", s.cfg.Format012.Check()
+	name, err := "", s.cfg.Formats.Check(dc.Format012)
 	if err == nil && s.cfg.Describe != nil {
 		name, _, _, err = s.cfg.Describe(ctx, dc.KindTopic, id)
 	}

@@ -35,10 +35,10 @@ type Config struct {
 	Allowed     func() error                             // says why this version's commands cannot be proposed yet; default: they can
 	Log         *slog.Logger                             // default: discard
 
-	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
-	Format012 dc.Gate
-	// Format013 says the same of 0.13.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 
 	// These are needed for the rows of Guard. client.Meta has Describe.
 	Auth         *cache.Cache
@@ -58,6 +58,7 @@ var _ dcpb.TopicsServer = (*Service)(nil)
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012).With(dc.Format013, cfg.Format013)
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -140,7 +141,7 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 	case *command.TopicCommand_Publish:
 		c.Quotas, err = r.Command.Quotas, t.checkRoom(op.Publish.Parts)
 		if err == nil && r.Command.Sequence != nil {
-			c.Sequence, err = sequenceOf(rpc.Principal(r.Header), r.Command.Sequence), s.cfg.Format013.Check()
+			c.Sequence, err = sequenceOf(rpc.Principal(r.Header), r.Command.Sequence), s.cfg.Formats.Check(dc.Format013)
 		}
 	case *command.TopicCommand_Safeguards:
 		c.Op, err = s.safeguardsBy(ctx, rpc.Principal(r.Header), c.Topic, op.Safeguards)
@@ -149,7 +150,7 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 			err = dc.Errorf(dc.Denied, "", "", "only daemons may take a topic out of the trash")
 		}
 	case *command.TopicCommand_Commit:
-		err = s.cfg.Format013.Check()
+		err = s.cfg.Formats.Check(dc.Format013)
 	case *command.TopicCommand_PutGroup:
 		err = checkGroupName(op.PutGroup.Name)
 	case *command.TopicCommand_Set, *command.TopicCommand_Drop, *command.TopicCommand_DropGroup, *command.TopicCommand_Seek:

@@ -53,11 +53,12 @@ type Env struct {
 	ClockOffset func() time.Duration
 	// Disk describes the file system that holds Dir, as measured within the last second.
 	Disk func() Disk
-	// Format012 must be open before anything that is new in 0.12 goes into a replicated log.
-	Format012 dc.Gate
-	// Format013 must be open before anything that 0.12 cannot safely ignore is proposed, sent or stored.
-	Format013 dc.Gate
-	// Gate returns the gate of what an earlier release has added.
+	// Formats must allow the format of a release before anything that the release before it cannot safely ignore is
+	// proposed, sent or stored. Trees read it through [Env.Gates].
+	Formats dc.Formats
+	// Format012 and Format013 are two gates of Formats.
+	Format012, Format013 dc.Gate
+	// Gate returns a gate that is open once all members run a release. The built-in trees use Formats instead.
 	Gate func(Feature) dc.Gate
 	// VersionsKnown tells whether this node has learned the versions of the cluster. Until then all gates are open.
 	VersionsKnown func() bool
@@ -114,6 +115,11 @@ type Env struct {
 	// Handover is where Parts.Stop and Parts.Close leave values for the next daemon. It returns nil unless that will
 	// take over the mount and its open files.
 	Handover func() *handover.State
+}
+
+// Gates is what a tree passes to its services. It is Formats, and also obeys an Env that has only the single gates.
+func (e *Env) Gates() dc.Formats {
+	return e.Formats.With(dc.Format012, e.Format012).With(dc.Format013, e.Format013)
 }
 
 // An Ending is a way in which a node ends.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"missingos/srv/client"
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/node"
 	"missingos/srv/pki"
@@ -57,6 +58,15 @@ func Unfinalized() Option { return func(c *Cluster) { c.init = node.InitUnfinali
 
 // Format012 makes a cluster that writes the formats of 0.12 until it is finalized.
 func Format012() Option { return func(c *Cluster) { c.init = node.InitFormat012 } }
+
+// Format makes a cluster that writes no format later than f until it is finalized.
+func Format(f dc.Format) Option {
+	return func(c *Cluster) {
+		c.init = func(dir, listen, name, mount string) (*pki.Identity, error) {
+			return node.InitFormat(f, dir, listen, name, mount)
+		}
+	}
+}
 
 // Start makes a cluster of n nodes and waits until every group has as many voters as it should and n nodes give, all level.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {

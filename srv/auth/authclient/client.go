@@ -23,14 +23,18 @@ type Call func(ctx context.Context, c dcpb.AuthClient, h *dcpb.Header) error
 // Client speaks for the principal of each call's ctx, unless a method says otherwise.
 type Client struct {
 	c *client.Client
-	// Format012 refuses changes before they reach a leader that may not know the service.
-	Format012 dc.Gate
-	// Format013 does the same for what release 0.13 has added.
-	Format013 dc.Gate
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 and Format013 restrict Formats further. New code sets only Formats.
+	Format012, Format013 dc.Gate
 }
 
 // New makes a client.
 func New(c *client.Client) *Client { return &Client{c: c} }
+
+func (c *Client) formats() dc.Formats {
+	return c.Formats.With(dc.Format012, c.Format012).With(dc.Format013, c.Format013)
+}
 
 // Query runs a read on the leader.
 func (c *Client) Query(ctx context.Context, call Call) error {
@@ -39,7 +43,7 @@ func (c *Client) Query(ctx context.Context, call Call) error {
 
 // Mutate runs a change on the leader, under one request id.
 func (c *Client) Mutate(ctx context.Context, call Call) error {
-	if err := c.Format012.Check(); err != nil {
+	if err := c.formats().Check(dc.Format012); err != nil {
 		return err
 	}
 	return c.c.Mutate(ctx, dc.MetaGroup, call.on)
@@ -82,7 +86,8 @@ func (c *Client) Standing(ctx context.Context, node dc.NodeID) (reply *dcpb.Auth
 
 // Read gives the content of a path below /dc/auth.
 func (c *Client) Read(ctx context.Context, path string) ([]byte, error) {
-	if path == "authorities" && c.Format013.Check() != nil { // there are none, and the leader may not know the file
+	if path == "authorities" && c.formats().Check(dc.Format013) != nil {
+		// There are none, and the leader may not know the file.
 		return nil, nil
 	}
 	reply, err := c.read(ctx, path, false, "", 0)
@@ -98,7 +103,7 @@ func (c *Client) List(ctx context.Context, dir, after string, limit int) ([]stri
 func (c *Client) read(
 	ctx context.Context, path string, list bool, after string, limit int,
 ) (reply *dcpb.AuthReadReply, err error) {
-	if err := c.Format012.Check(); err != nil {
+	if err := c.formats().Check(dc.Format012); err != nil {
 		return nil, err
 	}
 	err = c.Query(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) (err error) {
@@ -112,7 +117,7 @@ func (c *Client) read(
 
 // Change changes a user, a group, the policy or the mode.
 func (c *Client) Change(ctx context.Context, change account.Change) error {
-	if err := c.Format013.Check(); err != nil && needs013(change) {
+	if err := c.formats().Check(dc.Format013); err != nil && needs013(change) {
 		return err
 	}
 	for {

@@ -12,7 +12,7 @@ import (
 // atProvider runs a step for which the leader waits for the provider, as the daemon. An attempt gets all the time that
 // is left: a second one could find its code used up.
 func (c *Client) atProvider(ctx context.Context, call Call) error {
-	if err := c.Format013.Check(); err != nil {
+	if err := c.formats().Check(dc.Format013); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(c.asDaemon(ctx), dc.OpTimeout)

@@ -23,7 +23,7 @@ func (c *Client) Passwords(ctx context.Context, protocol string) (list []account
 }
 
 func (c *Client) readProtocol(ctx context.Context, path string, into any) error {
-	if c.Format013.Check() != nil { // nothing is stored, and the leader may not know the path
+	if c.formats().Check(dc.Format013) != nil { // nothing is stored, and the leader may not know the path
 		return nil
 	}
 	text, err := c.Read(ctx, account.ProtocolsDir+path)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/account"
 	"missingos/srv/dcpb"
 )
@@ -26,7 +27,7 @@ func (c *Client) RemoveSecret(ctx context.Context, name string) error {
 
 // ListSecrets describes the secret of a name if there is one, or for "" all secrets, by name.
 func (c *Client) ListSecrets(ctx context.Context, name string) (all []account.Secret, _ error) {
-	if c.Format012.Check() != nil { // there are none, and the leader may not know the service
+	if c.formats().Check(dc.Format012) != nil { // there are none, and the leader may not know the service
 		return nil, nil
 	}
 	var list *dcpb.AuthSecretList
@@ -73,7 +74,7 @@ func (c *Client) Secrets(ctx context.Context, job uint64, version uint32) (value
 
 // Seal encrypts a value with the key of secrets, or decrypts one.
 func (c *Client) Seal(ctx context.Context, value []byte, unseal bool) (result []byte, _ error) {
-	if err := c.Format013.Check(); err != nil && !unseal {
+	if err := c.formats().Check(dc.Format013); err != nil && !unseal {
 		return nil, err
 	}
 	err := c.Query(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {

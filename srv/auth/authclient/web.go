@@ -15,7 +15,7 @@ import (
 
 // WebLink makes a link for the caller, without its URL. The code names this node, whose row in meta has its hash.
 func (c *Client) WebLink(ctx context.Context) (link account.WebLink, _ error) {
-	if err := c.Format013.Check(); err != nil {
+	if err := c.formats().Check(dc.Format013); err != nil {
 		return link, err
 	}
 	link.Code = fmt.Sprintf("%d-%s", uint64(c.c.Node()), rand.Text())
@@ -30,7 +30,7 @@ func (c *Client) WebLink(ctx context.Context) (link account.WebLink, _ error) {
 
 // WebLogin uses up the code of a link for a session on this node, whose token has that hash. It speaks as the daemon.
 func (c *Client) WebLogin(ctx context.Context, code string, hash []byte) error {
-	if err := c.Format013.Check(); err != nil {
+	if err := c.formats().Check(dc.Format013); err != nil {
 		return err
 	}
 	number, _, _ := strings.Cut(code, "-")

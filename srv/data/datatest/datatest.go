@@ -95,12 +95,16 @@ type options struct {
 	groups    int
 	planner   *data.PlannerConfig
 	rate      int64 // of the care for blocks; 0: none
+	formats   dc.Formats
 	format012 dc.Gate
 	format013 dc.Gate
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
 func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
+
+// Formats sets the formats of the service and of every client; by default all are allowed.
+func Formats(f dc.Formats) Option { return func(o *options) { o.formats = f } }
 
 // Format012 sets the gate of the service and of every client; by default it is open.
 func Format012(g dc.Gate) Option { return func(o *options) { o.format012 = g } }
@@ -159,7 +163,8 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, opt := range opts {
 		opt(&o)
 	}
-	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks, Format012: o.format012, Format013: o.format013})}
+	formats := o.formats.With(dc.Format012, o.format012)
+	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks, Formats: formats, Format013: o.format013})}
 	c.dir, c.between, c.line = t.TempDir(), o.between, o.line
 	began := time.Now()
 	for i := range n {
@@ -181,9 +186,9 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, x := range c.nodes {
 		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
 		x.connect = func() {
-			base := client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012})
+			base := client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Formats: formats})
 			x.client = client.NewData(base, client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
-			x.files = writeback.New(x.client, writeback.Config{Node: x.id, Format012: o.format012, Clock: clock})
+			x.files = writeback.New(x.client, writeback.Config{Node: x.id, Formats: formats, Clock: clock})
 		}
 		x.connect()
 		x.blocks.SetPeers(x.client)

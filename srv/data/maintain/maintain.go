@@ -39,7 +39,7 @@ type Node struct {
 	ScrubEvery time.Duration
 	// Draining tells whether the node is to be emptied.
 	Draining func() bool
-	// Planner is open when all nodes know the data planner, as far as VersionsKnown.
+	// Planner is open when all nodes know the data planner, as far as VersionsKnown. Both are optional.
 	Planner       dc.Gate
 	VersionsKnown func() bool
 	Log           *slog.Logger
@@ -119,7 +119,7 @@ func (n *Node) StartPlanner(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	// Until some node has said what it runs, all is allowed and an older one could join.
-	for ctx.Err() == nil && !n.VersionsKnown() {
+	for ctx.Err() == nil && n.VersionsKnown != nil && !n.VersionsKnown() {
 		retry.Sleep(ctx, versionsEvery)
 	}
 	err := cmp.Or(ctx.Err(), n.Planner.Check())

@@ -71,7 +71,7 @@ func (c *Cache) Ordered(ctx context.Context, ino file.Ino) bool { return c.treeO
 // treeOf gives the directory that turns write-back on for ino, unknownTree, or 0. The directories on the way are leased
 // as a rule. A directory is always a current answer, and the others can be a moment old.
 func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
-	if c.cfg.Worker || c.cfg.Format012.Check() != nil {
+	if c.cfg.Worker || c.cfg.Formats.Check(dc.Format012) != nil {
 		return 0
 	}
 	ino, on := c.climbHeld(ino)

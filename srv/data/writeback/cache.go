@@ -15,7 +15,10 @@ import (
 
 // Config is what a [Cache] needs.
 type Config struct {
-	Node      dc.NodeID
+	Node dc.NodeID
+	// Formats says which commands and fields the cluster may use yet. Default: all.
+	Formats dc.Formats
+	// Format012 restricts Formats further. New code sets only Formats.
 	Format012 dc.Gate
 	// Worker says that the leaders check each of this node's changes, so that none can be deferred.
 	Worker bool
@@ -56,6 +59,7 @@ type Cache struct {
 
 // New makes the cache of a client, which needs a block store unless it is a worker's. Call Stop before its Close.
 func New(d *client.Data, cfg Config) *Cache {
+	cfg.Formats = cfg.Formats.With(dc.Format012, cfg.Format012)
 	if cfg.Clock == nil {
 		cfg.Clock = client.BootTime
 	}

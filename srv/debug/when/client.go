@@ -55,7 +55,7 @@ func (c *Client) Add(ctx context.Context, job uint64, lines []string) error {
 }
 
 func (c *Client) set(ctx context.Context, job uint64, lines []string) (revision uint64, err error) {
-	if err := c.Env.Format012.Check(); err != nil {
+	if err := c.Env.Gates().Check(dc.Format012); err != nil {
 		return 0, err
 	}
 	// The nodes of the tasks may refuse a caller whom the leader would let pause the job.

@@ -106,7 +106,7 @@ func (l *Leader) extended(ctx context.Context, j *work.Job, writer dc.Principal,
 		if err := checkLimits(lines); err != nil {
 			return nil, err
 		}
-		if err := checkFormat013(line, l.env.Format013); err != nil {
+		if err := checkFormat013(line, l.env.Gates().Gate(dc.Format013)); err != nil {
 			return nil, err
 		}
 		stored := &work.Breakpoint{Line: line, Writer: encoded}

@@ -49,7 +49,7 @@ func New(name string, env *tree.Env) *Frontend {
 
 func newAuthClient(env *tree.Env) *authclient.Client {
 	c := authclient.New(env.Client)
-	c.Format012, c.Format013 = env.Format012, env.Format013
+	c.Formats = env.Gates()
 	return c
 }
 
@@ -132,7 +132,7 @@ func sameListener(a, b account.Protocol) bool {
 // fetch reads the settings, and with TLS the key of the authority. After an error that may pass, the settings are
 // empty, so that the node does not count as having failed with them.
 func (r *runner) fetch(ctx context.Context) (settings account.Protocol, key []byte, err error) {
-	if err := r.env.Format013.Check(); err != nil { // the rules have come before the map that opens the gate
+	if err := r.env.Gates().Check(dc.Format013); err != nil { // the rules have come before the map that opens the gate
 		return settings, nil, err
 	}
 	if settings, err = r.auth.Protocol(ctx, r.name); err != nil || !settings.On || !settings.TLS {

@@ -41,7 +41,7 @@ func (l *Leader) leading(kind string, h *dcpb.Header) (replica.Replica, error) {
 	if _, err := rpc.Authorize(h, dc.VerbAdmin, ""); err != nil {
 		return nil, err
 	}
-	if err := l.env.Format013.Check(); err != nil {
+	if err := l.env.Gates().Check(dc.Format013); err != nil {
 		return nil, err
 	}
 	return l.env.ReplicasOf(kind).Leading(dc.GroupID(h.GetGroup()))

@@ -20,8 +20,8 @@ import (
 // newAuthService makes the service of /dc/auth, which runs on the replicas of meta.
 func newAuthService(env *tree.Env) *auth.Service {
 	return auth.New(auth.Config{
-		Cluster: env.Cluster, Format012: env.Format012, Audit: env.Audit, Standing: env.Standing,
-		Format013: env.Format013, Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
+		Cluster: env.Cluster, Formats: env.Gates(), Audit: env.Audit, Standing: env.Standing,
+		Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
 	})
 }
 
@@ -29,7 +29,7 @@ func newAuthService(env *tree.Env) *auth.Service {
 func (b *set) authTree() tree.Tree {
 	return tree.Tree{Name: "auth", Open: func(env *tree.Env) (tree.Parts, error) {
 		service := authclient.New(env.Client)
-		service.Format012, service.Format013 = env.Format012, env.Format013
+		service.Formats = env.Gates()
 		seal := authfs.Seal(service.Seal)
 		var trees map[string]synth.Dir
 		dir := authfs.New(authfs.Config{

@@ -19,24 +19,6 @@ import (
 	"missingos/srv/tree"
 )
 
-var (
-	movedBlocks = tree.Feature{Name: "moves of blocks", Since: dc.Version{0, 3, 0}}
-	fullFiles   = tree.Feature{
-		Name: "access control lists, clones and files without names in /dc/data", Since: dc.Version{0, 3, 0},
-	}
-	fileLocks    = tree.Feature{Name: "locks of files in /dc/data across nodes", Since: dc.Version{0, 4, 0}}
-	fileLeases   = tree.Feature{Name: "leases on files", Since: dc.Version{0, 4, 0}}
-	removedTrees = tree.Feature{Name: "removal of trees in /dc/data", Since: dc.Version{0, 7, 0}}
-	mendedFiles  = tree.Feature{Name: "repairs of the metadata of /dc/data", Since: dc.Version{0, 7, 0}}
-	dataSpread   = tree.Feature{Name: "/dc/data in several groups", Since: dc.Version{0, 8, 0}}
-	dataPlanner  = tree.Feature{Name: "the data planner", Since: dc.Version{0, 9, 0}}
-	compactFiles = tree.Feature{
-		Name: "compaction of files, and times that are set with a commit", Since: dc.Version{0, 10, 0},
-	}
-	// compression is in no log, but a node that has a compressed block cannot go back to an earlier version.
-	compression = tree.Feature{Name: "compressed blocks", Since: dc.Version{0, 10, 0}}
-)
-
 // BlocksDir returns where a node keeps the blocks of files.
 func BlocksDir(nodeDir string) string { return filepath.Join(nodeDir, "blocks") }
 
@@ -64,7 +46,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	blocks.SetPeers(b.data)
 	b.store, b.blocks = store, blocks
 	cache := writeback.New(b.data, writeback.Config{
-		Node: env.Node, Format012: env.Format012, Worker: env.Worker, Rules: env.Auth.Rules, Log: env.Log,
+		Node: env.Node, Formats: env.Gates(), Worker: env.Worker, Rules: env.Auth.Rules, Log: env.Log,
 	})
 	if err := cache.Recover(filepath.Join(env.Dir, "writeback")); err != nil {
 		b.data.Close()
@@ -72,7 +54,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	}
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
-		Auth: env.Auth, Worker: env.Worker, Format013: new(env.Format013), SpillDir: env.Dir,
+		Auth: env.Auth, Worker: env.Worker, Formats: env.Gates(), SpillDir: env.Dir,
 		Shim: new(b.core.Keeper), Inherited: env.Inherited,
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
@@ -84,7 +66,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	b.dataFS, b.files, b.writeback = files, files.Files(), cache
 	local := &maintain.Node{
 		ID: env.Node, Store: store.Home(), Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
-		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,
+		Worker:   env.Worker,
 		Draining: func() bool { self, _ := env.Directory.Member(env.Node); return self.Drain },
 	}
 	service := b.dataService(env)
@@ -129,11 +111,9 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 func (b *set) dataService(env *tree.Env) *data.Service {
 	return data.New(data.Config{
 		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
-		Format012: env.Format012, Spread: env.Gate(dataSpread), Full: env.Gate(fullFiles), Locks: env.Gate(fileLocks),
-		Leases: env.Gate(fileLeases), Trees: env.Gate(removedTrees), Repairs: env.Gate(mendedFiles),
-		Format013: env.Format013,
-		Compact:   data.CompactConfig{Blocks: b.data, Allowed: env.Gate(compactFiles)},
-		Planner:   data.PlannerConfig{Fleet: b.data, Allowed: env.Gate(dataPlanner)},
+		Formats: env.Gates(),
+		Compact: data.CompactConfig{Blocks: b.data},
+		Planner: data.PlannerConfig{Fleet: b.data},
 		Access: data.AccessConfig{
 			Auth: env.Auth, Leaders: b.data, Now: env.Now,
 			Worker: func(id dc.NodeID) (worker, known bool) {
@@ -143,7 +123,6 @@ func (b *set) dataService(env *tree.Env) *data.Service {
 		},
 		Care: data.CareConfig{
 			Stores: b.data, Watch: maintain.WatchMembers(env.Meta), Rate: b.core.RepairRate,
-			Allowed: env.Gate(movedBlocks),
 		},
 	})
 }

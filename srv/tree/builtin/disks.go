@@ -38,16 +38,16 @@ func (b *set) openDisks(env *tree.Env) (*block.Set, error) {
 		return nil, errors.New("--store: a worker keeps no blocks")
 	}
 	// Blocks leave more free than the node's reserve, so that a disk full of blocks stops no group from growing.
-	reserve, mayCompress := env.Disk().Reserve, env.Gate(compression)
+	reserve := env.Disk().Reserve
 	return block.OpenSet(block.SetConfig{
 		Config: block.Config{
 			Dir: BlocksDir(env.Dir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
 			ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
 			Full:     func() bool { return env.Disk().Shortage != "" },
-			Compress: func() bool { return env.VersionsKnown() && mayCompress() == nil },
+			Compress: func() bool { return true },
 		},
 		Owner: block.Owner(env.Cluster, env.Node), Disks: b.settings.Disks.dirs(),
-		Allowed:  env.Format013, // 0.12 would not find the blocks of other disks
+		Allowed:  env.Gates().Gate(dc.Format013), // 0.12 would not find the blocks of other disks
 		CheckDir: func(dir string) error { return checkOutside(dir, env.Mountpoint) },
 	})
 }

@@ -22,8 +22,6 @@ import (
 	"missingos/srv/tree"
 )
 
-var jobCell = tree.Feature{Name: "the current format of jobs", Since: dc.Version{0, 6, 0}}
-
 // jobsTree is /dc/jobs and the driver of this node's tasks. It uses the lock, data, kv and topics trees.
 func (b *set) jobsTree() tree.Tree {
 	return tree.Tree{Name: "jobs", Open: func(env *tree.Env) (_ tree.Parts, err error) {
@@ -36,10 +34,9 @@ func (b *set) jobsTree() tree.Tree {
 		})
 		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
-			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
-			Format013: env.Format013,
-			Files:     b.volumeFiles(env),
-			Registry:  jobRegistry{b.registry}, Breakpoints: b.breakpoints,
+			Log: env.Log, Formats: env.Gates(), RemoveTree: b.files.RemoveTree,
+			Files:    b.volumeFiles(env),
+			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
@@ -162,7 +159,7 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
 	machine.Limits = b.tasks.Limits
 	return agent.Start(agent.Config{
-		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Format013: env.Format013,
+		Flush: b.writeback.Flush, Uncommitted: b.dataFS.Uncommitted, Formats: env.Gates(),
 		Offer: func() *work.Node {
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)
@@ -185,6 +182,6 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 
 func authClient(env *tree.Env) *authclient.Client {
 	c := authclient.New(env.Client)
-	c.Format012 = env.Format012
+	c.Formats = env.Gates()
 	return c
 }

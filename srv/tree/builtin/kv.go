@@ -15,16 +15,6 @@ import (
 	"missingos/srv/tree"
 )
 
-var (
-	rowsExpire = tree.Feature{Name: "rows with a time to live", Since: dc.Version{0, 3, 0}}
-	kvRanges   = tree.Feature{Name: "tables of more than one range", Since: dc.Version{0, 3, 0}}
-	kvHistory  = tree.Feature{Name: "the history of tables, and merging their ranges", Since: dc.Version{0, 6, 0}}
-	kvSpread   = tree.Feature{
-		Name: "tables in several groups, hashed tables and versions of rows", Since: dc.Version{0, 7, 0},
-	}
-	kvPacks = tree.Feature{Name: "packed rows of tables", Since: dc.Version{0, 9, 0}}
-)
-
 // kvTree is /dc/kv. It uses the lock tree.
 func (b *set) kvTree() tree.Tree {
 	return tree.Tree{Name: "kv", Open: func(env *tree.Env) (tree.Parts, error) {
@@ -32,10 +22,8 @@ func (b *set) kvTree() tree.Tree {
 		leases := leaseRows(env, b.tables)
 		service := kv.New(kv.Config{
 			Replicas: env.ReplicasOf(dc.KindKV), Descriptors: b.tables, Peers: b.tables, Log: env.Log,
-			Format012: env.Format012, Expiry: env.Gate(rowsExpire), Ranges: env.Gate(kvRanges),
-			History: env.Gate(kvHistory), Spread: env.Gate(kvSpread), Packs: env.Gate(kvPacks),
-			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.tables.Reach, Leases: true,
-			Format013: env.Format013,
+			Formats: env.Gates(),
+			Auth:    env.Auth, Describe: env.Meta.Describe, Reach: b.tables.Reach, Leases: true,
 		})
 		files := kvfs.NewTree(b.tables, b.locks, env.Inherited)
 		return tree.Parts{

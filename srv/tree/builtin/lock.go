@@ -12,18 +12,15 @@ import (
 	"missingos/srv/tree"
 )
 
-var (
-	// LockBatches is exported because the node's client asks for it too.
-	LockBatches = tree.Feature{Name: "batched changes of /dc/lock", Since: dc.Version{0, 8, 0}}
-	lockLean    = tree.Feature{Name: "the history of /dc/lock in chains and segments", Since: dc.Version{0, 10, 0}}
-)
+// LockBatches is a feature that every supported release has. Nothing asks for it any more.
+var LockBatches = tree.Feature{Name: "batched changes of /dc/lock", Since: dc.Version{0, 8, 0}}
 
 // lockTree is /dc/lock.
 func (b *set) lockTree() tree.Tree {
 	return tree.Tree{Name: "lock", Open: func(env *tree.Env) (tree.Parts, error) {
 		service := lock.New(lock.Config{
-			Log: env.Log, Format012: env.Format012, Batches: env.Gate(LockBatches), LeanHistory: env.Gate(lockLean),
-			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.reachRow, Format013: env.Format013,
+			Log: env.Log, Formats: env.Gates(),
+			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.reachRow,
 		})
 		kind := service.Kind()
 		kind.UsesReserve = true

@@ -19,9 +19,9 @@ func (b *set) nodesTree() tree.Tree {
 		service := meta.New(meta.Config{
 			Local: func() (replica.Replica, bool) { return env.Replicas.Local(dc.MetaGroup) },
 			Known: env.Map, Complaints: env.ReportedLinks, DeadAfter: b.core.DeadAfter, Log: env.Log,
-			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
-			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
-			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
+			Formats:  env.Gates(),
+			Finalize: finalizeOn{env.Fanout}.step,
+			Node:     env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
 			EndTrash: b.endTrash, Removed: env.Removed,
 		})
 		kind := b.auth.Attach(service.Kind())

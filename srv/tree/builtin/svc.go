@@ -46,7 +46,8 @@ func (b *set) svcTree() tree.Tree {
 		b.tasks.Extend(followKept(b.services))
 		services := keptServices{b.jobs, &svc.KeptEndpoints{Cache: b.services, Leader: b.jobs.Endpoints}}
 		registrar := svc.NewRegistrar(svc.RegistrarConfig{
-			Node: env.Node, Cluster: env.Client, Allowed: env.Format012, Authorize: env.Authorize, Log: env.Log,
+			Node: env.Node, Cluster: env.Client, Allowed: env.Gates().Gate(dc.Format012),
+			Authorize: env.Authorize, Log: env.Log,
 		})
 		registrar.Resume(env.Inherited)
 		discovery := &metrics.Discovery{Jobs: b.jobs}

@@ -36,7 +36,7 @@ func (b *set) webTree() tree.Tree {
 		}
 		if !env.Worker {
 			users := authclient.New(env.Client)
-			users.Format012, users.Format013 = env.Format012, env.Format013
+			users.Formats = env.Gates()
 			site.Users, site.Sessions, site.CodeFlows, site.Provider = users, env.Auth, users, env.Auth.Provider
 		}
 		server, err := web.Listen(b.settings.Web, site)

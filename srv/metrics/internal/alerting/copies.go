@@ -138,7 +138,7 @@ func (s *Service) reload(ctx context.Context, timeout time.Duration) bool {
 	s.mu.Lock()
 	before, stale := s.config, s.stale
 	s.mu.Unlock()
-	if !stale || s.env.Format013.Check() != nil || !s.isCandidate() || s.env.Ready() != nil {
+	if !stale || s.env.Gates().Check(dc.Format013) != nil || !s.isCandidate() || s.env.Ready() != nil {
 		return !stale
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

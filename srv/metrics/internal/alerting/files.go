@@ -58,7 +58,8 @@ func reads(req *request) bool { return req.Op <= dcpb.AlertingFilesRequest_READ 
 // Files has the first candidate that answers carry out a request for the principal of ctx.
 func (s *Service) Files(ctx context.Context, req *request) (_ []*dcpb.AlertingFile, err error) {
 	defer func() { err = dc.Wrap(err, strings.ToLower(req.Op.String()), pathOf(req)) }()
-	if err := s.env.Format013.Check(); err != nil { // nothing is stored, and the other nodes may not know the call
+	if err := s.env.Gates().Check(dc.Format013); err != nil {
+		// Nothing is stored, and the other nodes may not know the call.
 		if who, _ := dc.PrincipalOf(ctx); reads(req) {
 			return s.read(who, &dcpb.AlertingConfig{}, req)
 		}
@@ -143,7 +144,7 @@ func (s *Service) read(who dc.Principal, config *dcpb.AlertingConfig, req *reque
 
 // authorize makes the checks of a change that do not depend on the configuration.
 func (s *Service) authorize(who dc.Principal, req *request) error {
-	if err := s.env.Format013.Check(); err != nil {
+	if err := s.env.Gates().Check(dc.Format013); err != nil {
 		return err
 	}
 	if req.Notify {
