@@ -105,6 +105,7 @@ type DataAttr struct {
 	IsTrash       bool                   `protobuf:"varint,61,opt,name=is_trash,json=isTrash,proto3" json:"is_trash,omitempty"`
 	Quotas        []uint64               `protobuf:"varint,70,rep,packed,name=quotas,proto3" json:"quotas,omitempty"`              // as file.Attr.Quotas
 	Layout        uint32                 `protobuf:"varint,40,opt,name=layout,proto3" json:"layout,omitempty"`                     // a file.Layout
+	Reductions    uint32                 `protobuf:"varint,41,opt,name=reductions,proto3" json:"reductions,omitempty"`             // as file.Attr.Reductions
 	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`                           // has access control lists
 	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`                     // has extended attributes
 	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"`                  // a directory's own
@@ -266,6 +267,13 @@ func (x *DataAttr) GetQuotas() []uint64 {
 func (x *DataAttr) GetLayout() uint32 {
 	if x != nil {
 		return x.Layout
+	}
+	return 0
+}
+
+func (x *DataAttr) GetReductions() uint32 {
+	if x != nil {
+		return x.Reductions
 	}
 	return 0
 }
@@ -8235,7 +8243,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\fheader.proto\"\xb0\x04\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x10data_quota.proto\x1a\x13data_snapshot.proto\x1a\x10data_clone.proto\x1a\x10data_watch.proto\x1a\x14data_writeback.proto\x1a\fheader.proto\"\xd0\x04\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -8255,7 +8263,10 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05trash\x18< \x01(\x04R\x05trash\x12\x19\n" +
 	"\bis_trash\x18= \x01(\bR\aisTrash\x12\x16\n" +
 	"\x06quotas\x18F \x03(\x04R\x06quotas\x12\x16\n" +
-	"\x06layout\x18( \x01(\rR\x06layout\x12\x10\n" +
+	"\x06layout\x18( \x01(\rR\x06layout\x12\x1e\n" +
+	"\n" +
+	"reductions\x18) \x01(\rR\n" +
+	"reductions\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
 	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
 	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\x12\x1b\n" +

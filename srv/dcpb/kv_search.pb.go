@@ -139,10 +139,11 @@ func (x *KVHit) GetScore() float64 {
 type KVSearchReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	IndexId       uint64                 `protobuf:"varint,1,opt,name=index_id,json=indexId,proto3" json:"index_id,omitempty"`
-	Position      uint64                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"` // up to which the group's queue must be indexed for this search
-	Behind        bool                   `protobuf:"varint,3,opt,name=behind,proto3" json:"behind,omitempty"`     // it is not yet, so there is no result
-	Stats         *KVSearchStats         `protobuf:"bytes,4,opt,name=stats,proto3" json:"stats,omitempty"`        // of this group, if the limit is 0
-	Hits          []*KVHit               `protobuf:"bytes,5,rep,name=hits,proto3" json:"hits,omitempty"`          // best first
+	Position      uint64                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`     // up to which the group's queue must be indexed for this search
+	Behind        bool                   `protobuf:"varint,3,opt,name=behind,proto3" json:"behind,omitempty"`         // it is not yet, so there is no result
+	Stats         *KVSearchStats         `protobuf:"bytes,4,opt,name=stats,proto3" json:"stats,omitempty"`            // of this group, if the limit is 0
+	Hits          []*KVHit               `protobuf:"bytes,5,rep,name=hits,proto3" json:"hits,omitempty"`              // best first
+	Commits       *uint64                `protobuf:"varint,6,opt,name=commits,proto3,oneof" json:"commits,omitempty"` // see command.KVTable; absent before 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -212,6 +213,13 @@ func (x *KVSearchReply) GetHits() []*KVHit {
 	return nil
 }
 
+func (x *KVSearchReply) GetCommits() uint64 {
+	if x != nil && x.Commits != nil {
+		return *x.Commits
+	}
+	return 0
+}
+
 var File_kv_search_proto protoreflect.FileDescriptor
 
 const file_kv_search_proto_rawDesc = "" +
@@ -223,13 +231,16 @@ const file_kv_search_proto_rawDesc = "" +
 	"\x04hits\x18\x03 \x03(\x04R\x04hits\"/\n" +
 	"\x05KVHit\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05score\x18\x02 \x01(\x01R\x05score\"\xac\x01\n" +
+	"\x05score\x18\x02 \x01(\x01R\x05score\"\xd7\x01\n" +
 	"\rKVSearchReply\x12\x19\n" +
 	"\bindex_id\x18\x01 \x01(\x04R\aindexId\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\x04R\bposition\x12\x16\n" +
 	"\x06behind\x18\x03 \x01(\bR\x06behind\x12*\n" +
 	"\x05stats\x18\x04 \x01(\v2\x14.dc.v1.KVSearchStatsR\x05stats\x12 \n" +
-	"\x04hits\x18\x05 \x03(\v2\f.dc.v1.KVHitR\x04hitsB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x04hits\x18\x05 \x03(\v2\f.dc.v1.KVHitR\x04hits\x12\x1d\n" +
+	"\acommits\x18\x06 \x01(\x04H\x00R\acommits\x88\x01\x01B\n" +
+	"\n" +
+	"\b_commitsB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_kv_search_proto_rawDescOnce sync.Once
@@ -264,6 +275,7 @@ func file_kv_search_proto_init() {
 	if File_kv_search_proto != nil {
 		return
 	}
+	file_kv_search_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

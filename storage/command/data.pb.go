@@ -1181,10 +1181,11 @@ func (x *DataLayout) GetUid() uint32 {
 
 // DataRelayout takes a step of passing an inode's layout on to its entries or extents.
 type DataRelayout struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Ino             uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	CountReductions bool                   `protobuf:"varint,2,opt,name=count_reductions,json=countReductions,proto3" json:"count_reductions,omitempty"` // format 0.14: see DataInode
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DataRelayout) Reset() {
@@ -1222,6 +1223,13 @@ func (x *DataRelayout) GetIno() uint64 {
 		return x.Ino
 	}
 	return 0
+}
+
+func (x *DataRelayout) GetCountReductions() bool {
+	if x != nil {
+		return x.CountReductions
+	}
+	return false
 }
 
 // DataRelayoutProgress is stored while such steps are left.
@@ -5405,6 +5413,7 @@ type DataInode struct {
 	Snapshots         bool              `protobuf:"varint,45,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                       // the directory has some, as of this revision of the catalog:
 	SnapshotsRevision uint64            `protobuf:"varint,46,opt,name=snapshots_revision,json=snapshotsRevision,proto3" json:"snapshots_revision,omitempty"`
 	Layout            *DataLayout       `protobuf:"bytes,40,opt,name=layout,proto3" json:"layout,omitempty"`                                                // absent for the default
+	Reductions        uint32            `protobuf:"varint,41,opt,name=reductions,proto3" json:"reductions,omitempty"`                                       // format 0.14: file.Attr.Reductions
 	Settings          *DataSettings     `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`                                            // of a directory
 	Delegation        uint64            `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"`                                      // means nothing once that has ended
 	Quotas            []*DataQuotaNames `protobuf:"bytes,70,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                // that it counts towards
@@ -5684,6 +5693,13 @@ func (x *DataInode) GetLayout() *DataLayout {
 		return x.Layout
 	}
 	return nil
+}
+
+func (x *DataInode) GetReductions() uint32 {
+	if x != nil {
+		return x.Reductions
+	}
+	return 0
 }
 
 func (x *DataInode) GetSettings() *DataSettings {
@@ -6498,9 +6514,10 @@ const file_data_proto_rawDesc = "" +
 	"\breplicas\x18\x01 \x01(\rR\breplicas\x12\"\n" +
 	"\funcompressed\x18\x02 \x01(\bR\funcompressed\x12#\n" +
 	"\ruser_replicas\x18\x03 \x01(\rR\fuserReplicas\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\rR\x03uid\" \n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\"K\n" +
 	"\fDataRelayout\x12\x10\n" +
-	"\x03ino\x18\x01 \x01(\x04R\x03ino\"q\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12)\n" +
+	"\x10count_reductions\x18\x02 \x01(\bR\x0fcountReductions\"q\n" +
 	"\x14DataRelayoutProgress\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
@@ -6879,7 +6896,7 @@ const file_data_proto_rawDesc = "" +
 	"delegation\x12\x1c\n" +
 	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
 	"\afailure\x18\x1e \x01(\tR\afailure\x12\x16\n" +
-	"\x06groups\x18\x1f \x01(\rR\x06groups\"\xc9\n" +
+	"\x06groups\x18\x1f \x01(\rR\x06groups\"\xe9\n" +
 	"\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -6923,7 +6940,10 @@ const file_data_proto_rawDesc = "" +
 	"capability\x12\x1c\n" +
 	"\tsnapshots\x18- \x01(\bR\tsnapshots\x12-\n" +
 	"\x12snapshots_revision\x18. \x01(\x04R\x11snapshotsRevision\x121\n" +
-	"\x06layout\x18( \x01(\v2\x19.dc.command.v1.DataLayoutR\x06layout\x127\n" +
+	"\x06layout\x18( \x01(\v2\x19.dc.command.v1.DataLayoutR\x06layout\x12\x1e\n" +
+	"\n" +
+	"reductions\x18) \x01(\rR\n" +
+	"reductions\x127\n" +
 	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
 	"\n" +
 	"delegation\x18\x1b \x01(\x06R\n" +

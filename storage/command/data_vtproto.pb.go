@@ -1389,6 +1389,16 @@ func (m *DataRelayout) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.CountReductions {
+		i--
+		if m.CountReductions {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x10
+	}
 	if m.Ino != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Ino))
 		i--
@@ -5405,6 +5415,13 @@ func (m *DataInode) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xe8
 	}
+	if m.Reductions != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Reductions))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xc8
+	}
 	if m.Layout != nil {
 		size, err := m.Layout.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -6894,6 +6911,9 @@ func (m *DataRelayout) SizeVT() (n int) {
 	_ = l
 	if m.Ino != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Ino))
+	}
+	if m.CountReductions {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -8479,6 +8499,9 @@ func (m *DataInode) SizeVT() (n int) {
 	if m.Layout != nil {
 		l = m.Layout.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Reductions != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Reductions))
 	}
 	if m.Snapshots {
 		n += 3
@@ -11145,6 +11168,26 @@ func (m *DataRelayout) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 2:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field CountReductions", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.CountReductions = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -21207,6 +21250,25 @@ func (m *DataInode) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 41:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Reductions", wireType)
+			}
+			m.Reductions = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Reductions |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		case 45:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Snapshots", wireType)

@@ -94,6 +94,8 @@ type Attr struct {
 	Quotas   Quotas // that limit a file's growth or a directory's entries
 
 	Image ImageOwner
+
+	Reductions uint32 // changes whenever stored blocks of a file are allowed to go down to one copy
 }
 
 // An ImageOwner is the user and group that a file has for the images that its real owner runs. It grants nothing. Each
