@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	releaseCommit          = "4302b492"
-	oldVersion, newVersion = "0.12.0", "0.13.0"
+	releaseCommit          = "ca9196b7"
+	oldVersion, newVersion = "0.13.0", "0.14.0"
 
 	stepTimeout = 3 * time.Minute
 )

@@ -1,7 +1,9 @@
 package upgrade
 
 import (
+	"errors"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 )
@@ -68,6 +70,15 @@ func checkMixed(c *cluster, meanwhile string) {
 		run(t, "", "bash", "-ec", cachesScript, "bash", first.mount(), second.mount(), third.mount())
 		if got := run(t, first.mount(), "bash", "-ec", featuresScript); got != want+want {
 			t.Fatalf("get and writeback: got %q, want %q twice", got, want)
+		}
+		for _, m := range c.nodes {
+			err := os.WriteFile(m.mount()+"/jobs/new", []byte(spec013), 0o644)
+			why, _ := os.ReadFile(m.mount() + "/.dc/errors")
+			if want == accepted {
+				must(t, err)
+			} else if !errors.Is(err, syscall.EOPNOTSUPP) || !strings.Contains(string(why), "dcctl upgrade finalize") {
+				t.Fatalf("a feature of 0.13 on %s: got %v and the errors\n%s", m.name, err, why)
+			}
 		}
 	}
 	restart(newVersion, first)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"missingos/srv/node"
 )
 
 // taskFunctions are for scripts that run in a node's mount. A service loses a child to its memory limit on SIGUSR1.
@@ -24,7 +26,10 @@ xargs() { echo a | $DCCTL xargs --memory 32M -- "$1; :" > /dev/null 2>&1 && echo
 
 func TestTasksOfOneVersionEndUnderTheOther(t *testing.T) {
 	c := withoutNodes(t)
-	m := c.add("only", oldVersion, "init")
+	m := c.newMachine("only", oldVersion)
+	_, err := node.InitFormat012(m.dir(), m.address, m.name, m.mount()) // finalizing then changes how tasks end
+	must(t, err)
+	c.startNew(m)
 	script := func(text string) {
 		t.Helper()
 		c.await("mounted", func() error { _, err := os.ReadDir(m.mount() + "/jobs"); return err })
