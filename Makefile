@@ -33,9 +33,9 @@ MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
 FOR ?= 30m
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
 APICHECK := $(GO) -C tests/tools run ./apicheck
-# The release that `make api-baseline` and `make compat-fixture` record.
-RELEASE ?= 0.12
-RELEASE_COMMIT ?= 4302b492
+# The release that `make api-baseline`, `make compat-fixture` and `make restart-fixture` record.
+RELEASE ?= 0.13
+RELEASE_COMMIT ?= ca9196b7
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
@@ -58,14 +58,14 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
 .PHONY: test-daemons test-packages test-script test-quiet
-.PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture
+.PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
 .PHONY: soak race-build share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
 	@echo
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-15s %s\n", $$1, $$2}'
 	@echo
 	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT) PREFIX=$(PREFIX) ARCHS='$(ARCHS)' FOR=$(FOR)"
 
@@ -191,9 +191,13 @@ api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs gi
 compat-fixture: ## build RELEASE_COMMIT and record its data directory for tests/compat (needs git history and root)
 	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
 	env -u VERSION MAKEFLAGS= make -C "$$src" build COMMIT=$$(git rev-parse --short=12 $(RELEASE_COMMIT)); \
-	$(TEST) ./tests/compat -run TestRecord -release $(RELEASE) -dcd "$$src/bin/dcd"
+	$(TEST) ./tests/compat -run '^TestRecord$$' -release $(RELEASE) -dcd "$$src/bin/dcd"
 
-gen: build ## regenerate protobuf code, man pages and the schema of jobs
+restart-fixture: ## record what a daemon of RELEASE_COMMIT leaves to its successor (needs git history)
+	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
+	$(TEST) ./tests/compat -run TestRecordRestartState -release $(RELEASE) -source "$$src"
+
+gen: build ## regenerate protobuf code, man pages, the schema of jobs and the record of new restart state
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
 		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf \
 		github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto
@@ -202,6 +206,7 @@ gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template storage/command/buf.gen.topic.yaml
 	bin/dcctl help --man docs/man
 	$(GO) test ./scheduler/jobspec -run Schema -update
+	$(TEST) ./tests/compat -run TestRecordRestartState -release next -source '$(CURDIR)'
 
 bench: build ## operations a second through client and mount, beside the floor, in one run
 	$(GO) run ./tests/bench $(BENCHFLAGS)

@@ -18,5 +18,8 @@
 // `make compat-fixture` builds the release from git and records again. That is needed only when a script changes.
 // Never edit an .out file: it is what users of the release saw.
 //
+// testdata/restart-RELEASE.json has a value of each type that a daemon leaves to its successor, or exchanges with a
+// keeper or a shim. Today's types must decode them without loss. restart-next.json has the types of no release yet.
+//
 // testdata/api-RELEASE.gz is the exported Go API of a release, which `make lint` checks with tests/tools/apicheck.
 package compat
