@@ -38,7 +38,7 @@ func restartCommands() []*Command {
 			"Before each node the command waits until all other nodes are up and all their replicas are up to " +
 			"date, and after it until the node has caught up. It stops with the reason if that does not happen. " +
 			"The node that answers the command is restarted last. It is safe to interrupt and to run again.\n" +
-			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs that release.",
+			"A daemon of 0.11 cannot be asked to restart, and --rolling is refused while a node runs 0.11 or 0.12.",
 		Example: "dcctl node restart --rolling\ndcctl node restart third",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &restartOptions{}
