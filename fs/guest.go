@@ -41,6 +41,7 @@ type taskServer interface {
 	SetLease(deadline time.Duration)
 	LoseDescriptor()
 	EndAfterCrash() error
+	Lost(*work.Attempt) (reason string)
 }
 
 // Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/jobs.md#shims). left is what Close gave in an earlier daemon,
@@ -135,6 +136,9 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 			s.loseDescriptor()
 		}
 	})
+	if task != nil && g.Adopted && task.Lost(g.Attempt) != "" {
+		door.RefuseChanges() // its queued requests are served before it is killed, and others may have its locks by now
+	}
 	c.start(saved, attach)
 	return s, nil
 }

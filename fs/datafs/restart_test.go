@@ -233,6 +233,8 @@ func TestATaskWithALockOutsideDataIsEndedIfARestartBecomesACrash(t *testing.T) {
 	beginRestart()
 	n.crash(t, nil)
 	n.wantLost(t, task.guest.Attempt, true)
+	_, err := unix.Open(task.data+"/.dc/ctl", unix.O_WRONLY, 0) // a synthetic file, as a row is
+	wantErr(t, err, unix.ESTALE)
 }
 
 func TestADaemonThatComesTooLateEndsTheHoldersOfLocks(t *testing.T) {

@@ -43,6 +43,8 @@ type Door struct {
 	lease   atomic.Int64 // see SetLease
 	spans   *span.Recorder
 	traces  span.ID // from which the ids of requests are derived
+
+	taskLost atomic.Bool // see RefuseChanges
 }
 
 // NewDoor makes the door of one mount of node; log may be nil.

@@ -11,8 +11,14 @@ import (
 // [Guest] that outlives its lease; any other is dead by then.
 func (d *Door) SetLease(deadline time.Duration) { d.lease.Store(int64(deadline)) }
 
+// RefuseChanges refuses all further changes of the connection's task, which has lost something and is being killed.
+func (d *Door) RefuseChanges() { d.taskLost.Store(true) }
+
 // checkLease refuses a task without a lease whatever includes writing.
 func (d *Door) checkLease(want dc.Right) error {
+	if want&dc.MayWrite != 0 && d.taskLost.Load() {
+		return dc.Errorf(dc.Stale, "", "", "the task has lost a lock or a file with its node's daemon, and is being ended")
+	}
 	if d.guest == nil || !d.guest.OutlivesLease || want&dc.MayWrite == 0 ||
 		leaseclock.Now() < time.Duration(d.lease.Load()) {
 		return nil
