@@ -45,6 +45,7 @@ type handle struct {
 	droppedAt atomic.Pointer[time.Time] // when its open was answered, if that dropped the pages
 
 	handleCrash
+	handleLocks
 }
 
 // condition is what the handle's writes are conditioned on.
@@ -371,7 +372,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		err = h.told(ctx, h.inode.flush(ctx))
 		h.inode.updateOthers(ctx, f)
 	}
-	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))
+	return f.status(ctx, cmp.Or(err, h.unlockProcess(ctx, in.LockOwner)))
 }
 
 // Fsync implements fuse.RawFileSystem.
@@ -395,6 +396,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	delete(f.handles, in.Fh)
 	f.mu.Unlock()
 	if h == nil {
+		f.staleMappers.release(file.Ino(in.NodeId), in.Fh)
 		return
 	}
 	h.forget()

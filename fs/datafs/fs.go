@@ -86,6 +86,8 @@ type FS struct {
 	unknownReaders      bool // a cached handle may be open that is known only from its next request on
 
 	binding atomic.Pointer[chan struct{}] // see awaitTasks
+
+	staleMappers staleMappers
 }
 
 // shared is what all connections of a node have in common.
@@ -160,6 +162,9 @@ func New(cfg Config) *FS {
 	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
 		f.done.Go(func() { f.tendClaims(ctx) })
+	}
+	if locks, ok := cfg.Service.(holderChecker); ok {
+		locks.SetLockHolders(f.holderEnding)
 	}
 	f.startWriteback(ctx)
 	f.done.Go(func() { f.background(ctx) })

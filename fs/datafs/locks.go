@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/leaseclock"
 )
 
 // lockOf is the lock that a request is about. A flock is owned by its handle. The kernel's number for the open file would not do: it is made of an address,
@@ -25,9 +26,12 @@ func lockOf(in *fuse.LkIn) file.Lock {
 // GetLk implements fuse.RawFileSystem.
 func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
 	f.recent.drop(in.Pid)
-	ctx, stop := f.context(cancel, &in.InHeader, file.LockPatience)
+	ctx, stop := f.context(cancel, &in.InHeader, lockTimeout)
 	defer stop()
 	if err := f.admit(ctx); err != nil {
+		return f.status(ctx, err)
+	}
+	if err := f.checkFormerHolders(ctx, file.Ino(in.NodeId)); err != nil {
 		return f.status(ctx, err)
 	}
 	l, found, err := f.cfg.Service.Conflict(ctx, lockOf(in))
@@ -73,7 +77,9 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	}
 	switch _, err = h.guard(ctx); {
 	case err == nil && !unlock:
-		return f.lock(cancel, in, h, wait)
+		st = f.lock(cancel, in, h, wait)
+		h.noteOutcome(l, wait, st)
+		return st
 	case unlock && holds: // also through a stale handle, or all nodes would wait for its close
 		err = cmp.Or(err, f.cfg.Service.Unlock(ctx, l))
 	}
@@ -82,7 +88,7 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 
 // lock takes a lock, and sees to it that its holder reads what the last one wrote.
 func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) fuse.Status {
-	timeout := file.LockPatience
+	timeout := lockTimeout
 	if wait {
 		timeout = 0
 	}
@@ -95,11 +101,14 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 		return f.status(ctx, err)
 	}
 	l, n := lockOf(in), h.inode
+	if err := cmp.Or(f.checkFormerHolders(ctx, n.ino), h.checkAfterFailedTry(l, wait)); err != nil {
+		return f.status(ctx, err)
+	}
 	h.locker.Note(in)
 	n.locked.Store(true)
 	n.stir()
 	n.locking <- struct{}{}
-	n.owners[n.allOf(l.Owner, l.Flock)] = h
+	n.setOwner(n.allOf(l.Owner, l.Flock), h)
 	<-n.locking
 	had := f.cfg.Service.Holds(l)
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
@@ -137,10 +146,12 @@ func (n *inode) handOver(ctx context.Context) error {
 }
 
 // unlockProcess gives up the ranges of a process that closes a descriptor of the file.
-func (n *inode) unlockProcess(ctx context.Context, owner uint64) error {
+func (h *handle) unlockProcess(ctx context.Context, owner uint64) error {
+	n := h.inode
 	if !n.locked.Load() {
 		return nil
 	}
+	defer func() { h.closed.Store(int64(leaseclock.Now())) }()
 	n.locking <- struct{}{}
 	defer func() { <-n.locking }()
 	return n.unlockOwner(ctx, n.allOf(owner, false))
@@ -165,7 +176,7 @@ func (n *inode) unlockHandle(ctx context.Context, h *handle) (err error) {
 // unlockOwner gives up locks that cannot be kept for another try. What cannot be published now must never be: it would overwrite the next holder's
 // work. The caller has n.locking.
 func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
-	delete(n.owners, all)
+	defer n.setOwner(all, nil)
 	if !n.fs.cfg.Service.Holds(all) {
 		return nil
 	}

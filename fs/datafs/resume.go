@@ -98,6 +98,9 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 	}
 	for i, s := range saved.Handles {
 		if f.isStale(s.Ino, s.Number) {
+			if s.Number&readBit != 0 {
+				f.staleMappers.add(s.Ino, s.Number)
+			}
 			if f.ownRecords().Remove(s.Number); len(s.Owners) > 0 {
 				f.losses.end(s.Task.id(), lostLocks)
 				f.losses.end(s.Holder.id(), lostLocks)
@@ -165,7 +168,7 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	}
 	n.locking <- struct{}{}
 	for _, all := range s.Owners {
-		n.owners[all] = h
+		n.setOwner(all, h)
 	}
 	<-n.locking
 	n.mu.Lock()

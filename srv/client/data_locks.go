@@ -28,11 +28,18 @@ type fileLocks struct {
 	closed  bool
 
 	restarting bool // sessions are to last for dc.RestartHold
+
+	ending func(held file.Lock, waited time.Duration) bool // see SetLockHolders; may be nil
 }
 
 // Lock takes l in place of what its owner held of those bytes. If another holder is in the way it says dc.Again, or with wait blocks as long as ctx lasts, unless
 // that would never end: dc.Deadlock. dc.NoSpace is file.MaxLocks or file.MaxLockWaits. ctx needs no deadline: without a leader the call ends by itself, dc.Unavailable.
+// Even without wait it blocks while the holder may be dead, until that is disproved or its locks have ended.
 func (d *Data) Lock(ctx context.Context, l file.Lock, wait bool) error {
+	return untilConfirmed(ctx, l.Ino, func(ctx context.Context) error { return d.lock(ctx, l, wait) })
+}
+
+func (d *Data) lock(ctx context.Context, l file.Lock, wait bool) error {
 	for {
 		f, err := d.locks.enter(l.Ino)
 		if err != nil {
@@ -90,31 +97,51 @@ func (d *Data) HeldLocks(ino file.Ino) []file.Lock {
 }
 
 // Conflict finds a lock that is in the way of l. The PID of one on another node is 0: here its number would be some other process's.
-func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bool, err error) {
+// Like Lock, it blocks while the holder may be dead.
+func (d *Data) Conflict(ctx context.Context, l file.Lock) (in file.Lock, found bool, err error) {
+	err = untilConfirmed(ctx, l.Ino, func(ctx context.Context) (err error) {
+		var local bool
+		in, found, local, err = d.conflict(ctx, l)
+		if found && local && !d.locks.confirms(l, lockWaited(ctx)) {
+			return errUnconfirmed
+		}
+		return err
+	})
+	return in, found && err == nil, err
+}
+
+// conflict asks once. local says that the holder is of this node's session, and so has not been checked.
+func (d *Data) conflict(ctx context.Context, l file.Lock) (_ file.Lock, found, local bool, err error) {
 	var session uint64
 	d.locks.mu.Lock()
-	if s := d.locks.session; s != nil {
+	if s := d.locks.session; s != nil && s.checkLocked() == nil {
 		session = s.id
 	}
 	if f := d.locks.fileLocked(l.Ino); f != nil && f.delegatedLocked() {
 		defer d.locks.mu.Unlock()
 		in, found := f.held.Conflict(l)
-		return in, found, nil
+		return in, found, true, nil
 	}
 	d.locks.mu.Unlock()
 	var out *dcpb.DataLockReply
 	err = d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = c.Lock(ctx, &dcpb.DataLockRequest{Header: h, Session: session, Op: dcpb.DataLockOp_DATA_LOCK_OP_ASK, Lock: lockMessage(l)})
+		out, err = c.Lock(ctx, &dcpb.DataLockRequest{
+			Header: h, Session: session, Op: dcpb.DataLockOp_DATA_LOCK_OP_ASK, Lock: lockMessage(l),
+			Repeats: true, Waited: int64(lockWaited(ctx)),
+		})
 		return err
 	})
+	if err == nil && out.Unconfirmed {
+		err = errUnconfirmed
+	}
 	if err != nil || out.Conflict == nil {
-		return file.Lock{}, false, err
+		return file.Lock{}, false, false, err
 	}
 	in := lockOf(out.Conflict)
 	if out.Conflict.Session != session {
 		in.PID = 0
 	}
-	return in, true, nil
+	return in, true, out.Conflict.Session == session, nil
 }
 
 // Locks lists who holds and then who waits for locks on any node, up to dc.MaxScanPage of each.

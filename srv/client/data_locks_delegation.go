@@ -61,7 +61,8 @@ func (f *lockedFile) takeDelegatedLocked(l file.Lock) bool {
 	return true
 }
 
-// hearRecalls gives delegations back that are recalled or idle, until the session ends. It asks the leader only while there are some.
+// hearRecalls gives delegations back that are recalled or idle, and answers probes, until the session ends. It asks the
+// leader only while the session has delegations or locks.
 func (s *fileSession) hearRecalls(ctx context.Context) {
 	for {
 		select {
@@ -69,31 +70,38 @@ func (s *fileSession) hearRecalls(ctx context.Context) {
 			return
 		case <-s.listen:
 		}
+		var last *dcpb.DataLockReply
 		for more := true; more && ctx.Err() == nil; {
-			more = s.giveBack(ctx, s.awaitRecall(ctx))
+			last = s.awaitRecall(ctx, last)
+			more = s.giveBack(ctx, file.Ino(last.GetRecalled())) || len(last.GetProbes()) > 0
 		}
 	}
 }
 
-// awaitRecall gives a file that is recalled; 0 if there is none for a while.
-func (s *fileSession) awaitRecall(ctx context.Context) file.Ino {
+// awaitRecall answers the probes of the last reply, which may be nil, and returns the next one; nil if that fails.
+func (s *fileSession) awaitRecall(ctx context.Context, last *dcpb.DataLockReply) *dcpb.DataLockReply {
 	var out *dcpb.DataLockReply
 	epoch, err := s.await(ctx)
 	if err == nil {
 		err = s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
-			out, err = c.AwaitRecall(ctx, &dcpb.DataLockRequest{Header: h, Session: s.id, Epoch: epoch})
+			q := &dcpb.DataLockRequest{Header: h, Session: s.id, Epoch: epoch}
+			if last.GetEpoch() == epoch {
+				q.Confirmed, q.Denied = s.k.answer(last.GetProbes())
+			}
+			out, err = c.AwaitRecall(ctx, q)
 			return err
 		})
 	}
 	if err != nil || out.Unknown { // a new leader is about to be claimed of, which ends all delegations
 		chans.Wake(s.wake)
 		retry.Sleep(ctx, retry.Around(maxBackoff))
-		return 0
+		return nil
 	}
-	return file.Ino(out.Recalled)
+	return out
 }
 
-// giveBack begins to give back a file that is recalled, and those that are idle. It tells whether any are left.
+// giveBack begins to give back a file that is recalled, and those that are idle. It tells whether any
+// delegations or locks are left.
 func (s *fileSession) giveBack(ctx context.Context, recalled file.Ino) (more bool) {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
@@ -112,5 +120,5 @@ func (s *fileSession) giveBack(ctx context.Context, recalled file.Ino) (more boo
 			back(f)
 		}
 	}
-	return len(s.delegated) > 0
+	return len(s.delegated) > 0 || s.ranges > 0
 }

@@ -60,6 +60,8 @@ func (f *lockedFile) lock(ctx context.Context, l file.Lock, wait bool) error {
 		return err
 	case wait:
 		return f.wait(ctx, l, place)
+	case busy && !s.k.confirms(l, lockWaited(ctx)):
+		return errUnconfirmed
 	case busy:
 		return dc.Errorf(dc.Again, "lock", f.ino.String(), "another holder on this node has a conflicting lock")
 	}
@@ -239,6 +241,7 @@ func (f *lockedFile) attempt(ctx context.Context, c dcpb.DataClient, q *dcpb.Dat
 	s.k.mu.Lock()
 	s.number++
 	q.Number, q.Settled = s.number, s.settled
+	q.Repeats, q.Waited = true, int64(lockWaited(ctx))
 	if q.Op == dcpb.DataLockOp_DATA_LOCK_OP_STATE {
 		q.Held, q.Waiting = lockMessages(f.held), slices.Collect(maps.Keys(f.places))
 	}
@@ -272,8 +275,11 @@ func (f *lockedFile) answered(l file.Lock, epoch uint64, out *dcpb.DataLockReply
 	case out.Unknown:
 		s.unknownLocked()
 		return true, nil
+	case out.Unconfirmed:
+		return false, errUnconfirmed
 	case out.Granted:
 		f.believeLocked(file.Locks.Take, l)
+		chans.Wake(s.listen)
 	}
 	if out.Delegated {
 		f.delegateLocked()

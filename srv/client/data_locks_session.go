@@ -195,6 +195,7 @@ func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, erro
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	q := &dcpb.DataKeepLocksRequest{Header: h, Session: s.id, Epoch: s.epoch, Settled: s.settled, Register: s.epoch == 0}
+	q.AnswersProbes = true
 	s.number++
 	q.Number, q.Restarting, q.Suspended = s.number, s.k.restarting || s.resuming, s.suspended
 	if !q.Restarting { // the leader may shorten the session, and its answer be lost

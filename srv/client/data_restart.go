@@ -180,6 +180,7 @@ func (k *fileLocks) resume(saved *savedFileLocks, settled <-chan struct{}) {
 		s.unclaimed[allOf(l)] = true
 	}
 	k.session = s
+	chans.Wake(s.listen)
 	k.running.Go(func() {
 		select {
 		case <-s.over:

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	service "missingos/srv/data"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -69,31 +72,84 @@ func (oneJob) Placed(_ context.Context, nodes []uint64) (all []*work.Placed, _ e
 	return all, nil
 }
 
-func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
-	t.Parallel()
+// workerKeeps returns a function that calls KeepLocks as a worker, and returns nil if the guard refuses that.
+func (g *guardedTree) workerKeeps() func(*dcpb.DataKeepLocksRequest) *dcpb.DataKeepLocksReply {
 	const worker = 2
-	g := newGuardedTree(t)
-	g.make("d", file.Dir|0o755)
-	public, private := g.make("d/public", file.Regular|0o644), g.make("d/private", file.Regular|0o600)
-	ctx, cancel := context.WithCancel(t.Context())
+	t, ctx := g.t, g.t.Context()
 	records := guard.NewRecords(oneJob{}, time.Now)
 	var running sync.WaitGroup
 	running.Go(func() { records.Run(ctx) })
-	defer running.Wait()
-	defer cancel()
+	t.Cleanup(running.Wait)
 	gate := guard.New(guard.Config{
 		Self: 1, Worker: func(context.Context) dc.NodeID { return worker }, Rules: g.policy.Rules, Records: records,
 		Audit: func(dc.AuditEvent) {},
 	})
 	g.must(gate.Add(g.c.Service.Guard()))
-	keep := func(q *dcpb.DataKeepLocksRequest) (out *dcpb.DataKeepLocksReply) {
+	return func(q *dcpb.DataKeepLocksRequest) (out *dcpb.DataKeepLocksReply) {
 		q.Header = &dcpb.Header{Group: uint64(datatest.Group), Principal: rpc.PrincipalHeader(dc.System(worker))}
 		ctx, err := gate.Remote().Enter(ctx, dcpb.Data_KeepLocks_FullMethodName)
 		g.must(err)
-		g.must(gate.Remote().Admit(ctx, dcpb.Data_KeepLocks_FullMethodName, q))
+		if err = gate.Remote().Admit(ctx, dcpb.Data_KeepLocks_FullMethodName, q); errors.Is(err, dc.Denied) {
+			return nil
+		}
+		g.must(err)
 		wait(t, "an answer", func() bool { out, err = g.c.Service.KeepLocks(ctx, q); return err == nil })
 		return out
 	}
+}
+
+// silentLeaders answers no question about permissions while it is told so.
+type silentLeaders struct {
+	service.Leaders
+	silent atomic.Bool
+}
+
+func (l *silentLeaders) Permit(ctx context.Context, a file.Access) (string, error) {
+	if l.silent.Load() {
+		<-ctx.Done()
+		return "", ctx.Err()
+	}
+	return l.Leaders.Permit(ctx, a)
+}
+
+func TestAWorkerKeepsItsLocksUntilTheirGroupAnswers(t *testing.T) {
+	for mode, allowed := range map[uint32]bool{0o644: true, 0o600: false} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGuardedTree(t)
+			leaders := &silentLeaders{Leaders: g.d}
+			g.c.Service.SetAccess(service.AccessConfig{
+				Auth: &g.policy, Leaders: leaders, Now: time.Now, Worker: func(dc.NodeID) (_, _ bool) { return false, true },
+			})
+			dir := "d"
+			for g.d.GroupOf(g.make(dir, file.Dir|0o755).Slot()) == 0 {
+				dir += "d"
+			}
+			held := []*dcpb.DataFileLock{{Ino: uint64(g.make(dir+"/f", file.Regular|mode))}}
+			keep := g.workerKeeps()
+			keep(&dcpb.DataKeepLocksRequest{Session: 1, Register: true})
+			g.c.Meta.Resign()
+			g.c.Meta.Lead()
+			epoch := keep(&dcpb.DataKeepLocksRequest{Session: 1}).Epoch
+			leaders.silent.Store(true)
+			claim := &dcpb.DataKeepLocksRequest{Session: 1, Epoch: epoch, Claim: true, Divisible: true, Number: 1, Held: held}
+			renewal := &dcpb.DataKeepLocksRequest{Session: 1, Epoch: epoch}
+			if !keep(claim).GetKnown() || !keep(renewal).GetKnown() {
+				t.Fatal("the lock is lost while its group is silent")
+			}
+			leaders.silent.Store(false)
+			if out := keep(renewal); out.GetKnown() != allowed {
+				t.Errorf("mode %o: the renewal is answered with %v", mode, out)
+			}
+		})
+	}
+}
+
+func TestAWorkerReclaimsOnlyLocksThatItsUsersCouldTake(t *testing.T) {
+	t.Parallel()
+	g := newGuardedTree(t)
+	g.make("d", file.Dir|0o755)
+	public, private := g.make("d/public", file.Regular|0o644), g.make("d/private", file.Regular|0o600)
+	keep := g.workerKeeps()
 	for _, session := range []uint64{1, 2, 3} {
 		keep(&dcpb.DataKeepLocksRequest{Session: session, Register: true})
 	}

@@ -9,6 +9,7 @@ import (
 	"missingos/srv/data/filelock"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -34,7 +35,8 @@ type locks struct {
 	mu       sync.Mutex
 	epoch    uint64 // 0: not begun
 	sessions map[uint64]*lockSession
-	missing  int // sessions that have not claimed
+	missing  int    // sessions that have not claimed
+	probes   uint64 // the number of the last
 }
 
 // lockSession is a mount that takes part. Its mu is held while the table is changed for it, so that what comes late finds it changed; it is taken before locks.mu.
@@ -43,6 +45,7 @@ type lockSession struct {
 	node dc.NodeID
 	// recalls has the files that it is to give back. What does not fit, or is lost on its way, is recalled again by who waits for it.
 	recalls chan file.Ino
+	probed  chan struct{} // signals a new probe
 
 	mu      sync.Mutex
 	heard   time.Time
@@ -53,11 +56,19 @@ type lockSession struct {
 	mode    sessionMode
 	asked   uint64 // the number of the request that has set it
 	ending  bool   // its end is proposed: nothing is done for it any more
+
+	stopping time.Time             // when its planned restart began, or this leader learned of it
+	probes   map[uint64]*lockProbe // by number; one for each request that waits
+
+	unchecked []*dcpb.DataFileLock // of a worker's claim, one for each file whose group has not answered
 }
 
 func newLockSession(id uint64, node dc.NodeID) *lockSession {
 	now := time.Now()
-	return &lockSession{id: id, node: node, recalls: make(chan file.Ino, file.MaxDelegations), heard: now, awaited: now}
+	return &lockSession{
+		id: id, node: node, recalls: make(chan file.Ino, file.MaxDelegations), heard: now, awaited: now,
+		stopping: now, probed: make(chan struct{}, 1), probes: map[uint64]*lockProbe{},
+	}
 }
 
 func newLocks(ctx context.Context, r replica.Replica, expiry time.Duration) *locks {

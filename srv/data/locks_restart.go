@@ -61,6 +61,9 @@ func (l *locks) setModeLocked(ctx context.Context, s *lockSession, epoch uint64,
 			})
 		}
 	}
+	if s.mode == modeOrdinary {
+		s.stopping = time.Now()
+	}
 	s.mode = modeUnsure
 	err := l.record(ctx, row)
 	if err == nil {

@@ -83,6 +83,9 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 	if expiry := l.expiryLocked(se); !se.claimed && time.Since(se.awaited) > expiry {
 		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session has not reported its locks within %s", expiry)
 	}
+	if !q.AnswersProbes {
+		se.confirmAllLocked()
+	}
 	se.heard, out.Restarting = time.Now(), se.mode == modeRestarting || se.mode == modeSuspended
 	return out, nil
 }
@@ -174,7 +177,7 @@ func (s *Service) Lock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.Data
 		return nil, err
 	}
 	if q.Op == dcpb.DataLockOp_DATA_LOCK_OP_ASK {
-		return l.ask(ctx, q)
+		return l.ask(ctx, node, q)
 	}
 	epoch, err := l.begin(ctx)
 	if err != nil {
@@ -195,7 +198,10 @@ func (s *Service) Lock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.Data
 	}
 	out, err := l.change(ctx, se, q)
 	switch {
-	case err != nil && dc.KindOf(err) == dc.Again:
+	case err != nil && (dc.KindOf(err) == dc.Again || dc.KindOf(err) == dc.Deadlock):
+		if held, found := l.table.Conflict(lockFrom(q.Lock, se.id)); !found || !l.confirmHolder(ctx, held, node, q) {
+			return unconfirmed(q, epoch)
+		}
 		if cerr := l.confirm(ctx); cerr != nil {
 			return nil, cerr
 		}
@@ -253,7 +259,7 @@ func (l *locks) change(ctx context.Context, se *lockSession, q *dcpb.DataLockReq
 }
 
 // ask tells what is in the way of a lock.
-func (l *locks) ask(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
+func (l *locks) ask(ctx context.Context, node dc.NodeID, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
 	epoch, err := l.begin(ctx)
 	if err == nil {
 		err = l.await(ctx, file.Ino(q.Lock.GetIno()), 0)
@@ -263,6 +269,9 @@ func (l *locks) ask(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.DataLoc
 	}
 	out := &dcpb.DataLockReply{Epoch: epoch}
 	if c, conflict := l.table.Conflict(lockFrom(q.Lock, q.Session)); conflict {
+		if !l.confirmHolder(ctx, c, node, q) {
+			return unconfirmed(q, epoch)
+		}
 		out.Conflict = l.message(c)
 	}
 	return out, l.confirm(ctx)
@@ -297,7 +306,7 @@ func (s *Service) AwaitLock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb
 	}
 }
 
-// AwaitRecall waits a moment for a file that a session is to give back.
+// AwaitRecall waits a moment for a file that a session is to give back, or for probes that it is to answer.
 func (s *Service) AwaitRecall(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
 	l, node, err := s.locksOf(q.Header)
 	if err != nil {
@@ -311,7 +320,10 @@ func (s *Service) AwaitRecall(ctx context.Context, q *dcpb.DataLockRequest) (*dc
 	if out.Unknown = se == nil || out.Epoch != q.Epoch; out.Unknown {
 		return out, nil
 	}
+	se.answerProbes(q)
 	select {
+	case <-se.probed:
+		out.Probes = se.openProbes()
 	case ino := <-se.recalls:
 		out.Recalled = uint64(ino)
 	case <-time.After(file.DelegationIdle):

@@ -3,6 +3,7 @@ package data_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
@@ -72,6 +74,20 @@ func (m *mounted) do(op dcpb.DataLockOp, l *dcpb.DataFileLock, place uint64) (*d
 	})
 }
 
+// renewing has the mount renew its session while fn runs, which is how a node of 0.13 shows that it is alive.
+func (m *mounted) renewing(fn func()) {
+	ctx, cancel := context.WithCancel(m.t.Context())
+	var renewals sync.WaitGroup
+	defer renewals.Wait()
+	defer cancel()
+	renewals.Go(func() {
+		for retry.Sleep(ctx, time.Millisecond) {
+			_, _ = m.c.Service.KeepLocks(ctx, &dcpb.DataKeepLocksRequest{Header: m.header(), Session: m.session})
+		}
+	})
+	fn()
+}
+
 const (
 	try    = dcpb.DataLockOp_DATA_LOCK_OP_TRY
 	queue  = dcpb.DataLockOp_DATA_LOCK_OP_WAIT
@@ -95,12 +111,14 @@ func TestALockIsHandedFromNodeToNode(t *testing.T) {
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
-	if _, err := b.do(try, l, 0); !errors.Is(err, dc.Again) {
-		t.Fatalf("%v; want Again", err)
-	}
-	if out, err := b.do(ask, l, 0); err != nil || out.Conflict.GetNode() != 1 || out.Conflict.GetPid() != 42 {
-		t.Fatalf("in the way: %v, %v", out, err)
-	}
+	a.renewing(func() {
+		if _, err := b.do(try, l, 0); !errors.Is(err, dc.Again) {
+			t.Fatalf("%v; want Again", err)
+		}
+		if out, err := b.do(ask, l, 0); err != nil || out.Conflict.GetNode() != 1 || out.Conflict.GetPid() != 42 {
+			t.Fatalf("in the way: %v, %v", out, err)
+		}
+	})
 	if out, err := b.do(queue, l, 3); err != nil || !out.Queued {
 		t.Fatalf("%v, %v; want a place", out, err)
 	}
@@ -166,9 +184,11 @@ func TestANewLeaderGivesNothingThatIsHeld(t *testing.T) {
 			t.Fatalf("%v, %v; want no word for who has not claimed", out, err)
 		}
 		a.claim(l)
-		if _, err := b.do(try, l, 0); !errors.Is(err, dc.Again) {
-			t.Fatalf("%v; want Again", err)
-		}
+		a.renewing(func() {
+			if _, err := b.do(try, l, 0); !errors.Is(err, dc.Again) {
+				t.Fatalf("%v; want Again", err)
+			}
+		})
 	}
 }
 

@@ -6299,8 +6299,12 @@ type DataLockRequest struct {
 	Lock          *DataFileLock          `protobuf:"bytes,7,opt,name=lock,proto3" json:"lock,omitempty"`
 	Held          []*DataFileLock        `protobuf:"bytes,8,rep,name=held,proto3" json:"held,omitempty"`
 	Waiting       []uint64               `protobuf:"varint,9,rep,packed,name=waiting,proto3" json:"waiting,omitempty"`
-	Place         uint64                 `protobuf:"varint,10,opt,name=place,proto3" json:"place,omitempty"`         // of a wait, in the session: what it is asked about and taken back by
-	Delegable     bool                   `protobuf:"varint,11,opt,name=delegable,proto3" json:"delegable,omitempty"` // the session would like the file's locks delegated to it, until its next STATE
+	Place         uint64                 `protobuf:"varint,10,opt,name=place,proto3" json:"place,omitempty"`                // of a wait, in the session: what it is asked about and taken back by
+	Delegable     bool                   `protobuf:"varint,11,opt,name=delegable,proto3" json:"delegable,omitempty"`        // the session would like the file's locks delegated to it, until its next STATE
+	Repeats       bool                   `protobuf:"varint,12,opt,name=repeats,proto3" json:"repeats,omitempty"`            // the mount understands DataLockReply.unconfirmed
+	Waited        int64                  `protobuf:"varint,13,opt,name=waited,proto3" json:"waited,omitempty"`              // nanoseconds for which it has been repeating the request
+	Confirmed     []uint64               `protobuf:"varint,14,rep,packed,name=confirmed,proto3" json:"confirmed,omitempty"` // of AwaitRecall: the probes of the last reply that a live holder is in the way of
+	Denied        []uint64               `protobuf:"varint,15,rep,packed,name=denied,proto3" json:"denied,omitempty"`       // the others
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6412,6 +6416,95 @@ func (x *DataLockRequest) GetDelegable() bool {
 	return false
 }
 
+func (x *DataLockRequest) GetRepeats() bool {
+	if x != nil {
+		return x.Repeats
+	}
+	return false
+}
+
+func (x *DataLockRequest) GetWaited() int64 {
+	if x != nil {
+		return x.Waited
+	}
+	return 0
+}
+
+func (x *DataLockRequest) GetConfirmed() []uint64 {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *DataLockRequest) GetDenied() []uint64 {
+	if x != nil {
+		return x.Denied
+	}
+	return nil
+}
+
+// DataLockProbe asks a mount whether one of its live processes is in the way of a lock.
+type DataLockProbe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"` // in the epoch
+	Wanted        *DataFileLock          `protobuf:"bytes,2,opt,name=wanted,proto3" json:"wanted,omitempty"`
+	Waited        int64                  `protobuf:"varint,3,opt,name=waited,proto3" json:"waited,omitempty"` // as in the request for that lock
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLockProbe) Reset() {
+	*x = DataLockProbe{}
+	mi := &file_data_service_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLockProbe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLockProbe) ProtoMessage() {}
+
+func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLockProbe.ProtoReflect.Descriptor instead.
+func (*DataLockProbe) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *DataLockProbe) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DataLockProbe) GetWanted() *DataFileLock {
+	if x != nil {
+		return x.Wanted
+	}
+	return nil
+}
+
+func (x *DataLockProbe) GetWaited() int64 {
+	if x != nil {
+		return x.Waited
+	}
+	return 0
+}
+
 type DataLockReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Unknown       bool                   `protobuf:"varint,1,opt,name=unknown,proto3" json:"unknown,omitempty"` // the leader does not know the session in this epoch: claim first, then ask again
@@ -6420,14 +6513,16 @@ type DataLockReply struct {
 	Queued        bool                   `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
 	Conflict      *DataFileLock          `protobuf:"bytes,5,opt,name=conflict,proto3" json:"conflict,omitempty"`
 	Delegated     bool                   `protobuf:"varint,6,opt,name=delegated,proto3" json:"delegated,omitempty"`
-	Recalled      uint64                 `protobuf:"varint,7,opt,name=recalled,proto3" json:"recalled,omitempty"` // an inode
+	Recalled      uint64                 `protobuf:"varint,7,opt,name=recalled,proto3" json:"recalled,omitempty"`       // an inode
+	Unconfirmed   bool                   `protobuf:"varint,8,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // the holder that is in the way may be dead: ask again
+	Probes        []*DataLockProbe       `protobuf:"bytes,9,rep,name=probes,proto3" json:"probes,omitempty"`            // of AwaitRecall
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6439,7 +6534,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6452,7 +6547,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6504,6 +6599,20 @@ func (x *DataLockReply) GetRecalled() uint64 {
 	return 0
 }
 
+func (x *DataLockReply) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *DataLockReply) GetProbes() []*DataLockProbe {
+	if x != nil {
+		return x.Probes
+	}
+	return nil
+}
+
 type DataKeepLocksRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Header    *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -6518,15 +6627,16 @@ type DataKeepLocksRequest struct {
 	Divisible bool                   `protobuf:"varint,10,opt,name=divisible,proto3" json:"divisible,omitempty"`    // the mount understands DataKeepLocksReply.refused
 	Refused   []uint64               `protobuf:"varint,11,rep,packed,name=refused,proto3" json:"refused,omitempty"` // set by the leader's guard, for that reply
 	// The following need the format of 0.13. Of two requests, that with the greater number counts.
-	Restarting    bool `protobuf:"varint,12,opt,name=restarting,proto3" json:"restarting,omitempty"` // the session is to last for dc.RestartHold
-	Suspended     bool `protobuf:"varint,13,opt,name=suspended,proto3" json:"suspended,omitempty"`   // with register or claim: it changes no lock before its next request
+	Restarting    bool `protobuf:"varint,12,opt,name=restarting,proto3" json:"restarting,omitempty"`                            // the session is to last for dc.RestartHold
+	Suspended     bool `protobuf:"varint,13,opt,name=suspended,proto3" json:"suspended,omitempty"`                              // with register or claim: it changes no lock before its next request
+	AnswersProbes bool `protobuf:"varint,14,opt,name=answers_probes,json=answersProbes,proto3" json:"answers_probes,omitempty"` // from 0.14 on; it needs no format
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6538,7 +6648,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6551,7 +6661,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6645,6 +6755,13 @@ func (x *DataKeepLocksRequest) GetSuspended() bool {
 	return false
 }
 
+func (x *DataKeepLocksRequest) GetAnswersProbes() bool {
+	if x != nil {
+		return x.AnswersProbes
+	}
+	return false
+}
+
 type DataKeepLocksReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -6658,7 +6775,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6670,7 +6787,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6683,7 +6800,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6731,7 +6848,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6743,7 +6860,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6756,7 +6873,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6785,7 +6902,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6797,7 +6914,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6810,7 +6927,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6858,7 +6975,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6870,7 +6987,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6883,7 +7000,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6958,7 +7075,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6970,7 +7087,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6983,7 +7100,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -7010,7 +7127,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7139,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7152,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -7104,7 +7221,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7116,7 +7233,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7129,7 +7246,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7156,7 +7273,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7285,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7298,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7206,7 +7323,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7218,7 +7335,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7231,7 +7348,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 type BlockSyncRequest struct {
@@ -7243,7 +7360,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7255,7 +7372,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7268,7 +7385,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7286,7 +7403,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7415,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7428,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 type BlockSpaceRequest struct {
@@ -7323,7 +7440,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7452,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +7465,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7370,7 +7487,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7382,7 +7499,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7395,7 +7512,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7436,7 +7553,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7448,7 +7565,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7461,7 +7578,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7487,7 +7604,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7499,7 +7616,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7512,7 +7629,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -7532,7 +7649,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7544,7 +7661,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7557,7 +7674,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7586,7 +7703,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7598,7 +7715,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7611,7 +7728,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -7651,7 +7768,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7663,7 +7780,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7676,7 +7793,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7696,7 +7813,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7708,7 +7825,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7721,7 +7838,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -7748,7 +7865,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7760,7 +7877,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7773,7 +7890,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7799,7 +7916,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7811,7 +7928,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7824,7 +7941,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7845,7 +7962,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7857,7 +7974,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7870,7 +7987,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -7904,7 +8021,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7916,7 +8033,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7929,7 +8046,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7955,7 +8072,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7967,7 +8084,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7980,7 +8097,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7999,7 +8116,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8011,7 +8128,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8024,7 +8141,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -8053,7 +8170,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8065,7 +8182,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8078,7 +8195,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8160,7 +8277,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8172,7 +8289,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8185,7 +8302,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8204,7 +8321,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8216,7 +8333,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8229,7 +8346,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{114}
+	return file_data_service_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -8777,7 +8894,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04node\x18\b \x01(\x04R\x04node\x12\x18\n" +
 	"\asession\x18\t \x01(\x04R\asession\x12\x12\n" +
 	"\x04path\x18\n" +
-	" \x01(\fR\x04path\"\xdd\x02\n" +
+	" \x01(\fR\x04path\"\xc5\x03\n" +
 	"\x0fDataLockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -8790,7 +8907,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\awaiting\x18\t \x03(\x04R\awaiting\x12\x14\n" +
 	"\x05place\x18\n" +
 	" \x01(\x04R\x05place\x12\x1c\n" +
-	"\tdelegable\x18\v \x01(\bR\tdelegable\"\xdc\x01\n" +
+	"\tdelegable\x18\v \x01(\bR\tdelegable\x12\x18\n" +
+	"\arepeats\x18\f \x01(\bR\arepeats\x12\x16\n" +
+	"\x06waited\x18\r \x01(\x03R\x06waited\x12\x1c\n" +
+	"\tconfirmed\x18\x0e \x03(\x04R\tconfirmed\x12\x16\n" +
+	"\x06denied\x18\x0f \x03(\x04R\x06denied\"l\n" +
+	"\rDataLockProbe\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
+	"\x06wanted\x18\x02 \x01(\v2\x13.dc.v1.DataFileLockR\x06wanted\x12\x16\n" +
+	"\x06waited\x18\x03 \x01(\x03R\x06waited\"\xac\x02\n" +
 	"\rDataLockReply\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\bR\aunknown\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
@@ -8798,7 +8923,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06queued\x18\x04 \x01(\bR\x06queued\x12/\n" +
 	"\bconflict\x18\x05 \x01(\v2\x13.dc.v1.DataFileLockR\bconflict\x12\x1c\n" +
 	"\tdelegated\x18\x06 \x01(\bR\tdelegated\x12\x1a\n" +
-	"\brecalled\x18\a \x01(\x04R\brecalled\"\x82\x03\n" +
+	"\brecalled\x18\a \x01(\x04R\brecalled\x12 \n" +
+	"\vunconfirmed\x18\b \x01(\bR\vunconfirmed\x12,\n" +
+	"\x06probes\x18\t \x03(\v2\x14.dc.v1.DataLockProbeR\x06probes\"\xa9\x03\n" +
 	"\x14DataKeepLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -8815,7 +8942,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"restarting\x18\f \x01(\bR\n" +
 	"restarting\x12\x1c\n" +
-	"\tsuspended\x18\r \x01(\bR\tsuspended\"\x8e\x01\n" +
+	"\tsuspended\x18\r \x01(\bR\tsuspended\x12%\n" +
+	"\x0eanswers_probes\x18\x0e \x01(\bR\ranswersProbes\"\x8e\x01\n" +
 	"\x12DataKeepLocksReply\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05known\x18\x02 \x01(\bR\x05known\x12\x12\n" +
@@ -9018,7 +9146,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 116)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -9106,75 +9234,76 @@ var file_data_service_proto_goTypes = []any{
 	(*DataFinding)(nil),               // 83: dc.v1.DataFinding
 	(*DataFileLock)(nil),              // 84: dc.v1.DataFileLock
 	(*DataLockRequest)(nil),           // 85: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),             // 86: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 87: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 88: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 89: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 90: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 91: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 92: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 93: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 94: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 95: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 96: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 97: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 98: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 99: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 100: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 101: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 102: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 103: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 104: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 105: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 106: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 107: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 108: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 109: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 110: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 111: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 112: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 113: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 114: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 115: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 116: dc.v1.DataSettings
-	(*Header)(nil),                    // 117: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 118: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 119: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 120: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 121: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 122: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 123: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 124: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 125: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 126: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 127: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 128: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 129: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 130: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 131: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 132: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 133: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 134: dc.v1.DataWriteBackReply
+	(*DataLockProbe)(nil),             // 86: dc.v1.DataLockProbe
+	(*DataLockReply)(nil),             // 87: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 88: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 89: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 90: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 91: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 92: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 93: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 94: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 95: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 96: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 97: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 98: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 99: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 100: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 101: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 102: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 103: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 104: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 105: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 106: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 107: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 108: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 109: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 110: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 111: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 112: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 113: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 114: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 115: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 116: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 117: dc.v1.DataSettings
+	(*Header)(nil),                    // 118: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 119: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 120: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 121: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 122: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 123: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 124: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 125: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 126: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 127: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 128: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 129: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 130: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 131: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 132: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 133: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 134: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 135: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	116, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	117, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	117, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	118, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	117, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	117, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	118, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	118, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	117, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	117, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	117, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	117, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	118, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	118, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	118, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	118, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	117, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	118, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -9182,226 +9311,228 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	117, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	117, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	117, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	118, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	118, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	118, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	117, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	118, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	117, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	117, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	117, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	117, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	117, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	117, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	118, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	118, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	118, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	118, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	118, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	118, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	46,  // 39: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
 	42,  // 40: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	117, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	118, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
 	49,  // 42: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
 	44,  // 43: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	42,  // 44: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	117, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	117, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	118, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	118, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
 	54,  // 47: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
-	117, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	117, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	118, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	118, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
 	56,  // 50: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	117, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	118, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
 	56,  // 52: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	117, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	117, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	118, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	118, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
 	60,  // 55: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
 	61,  // 56: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	117, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	118, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
 	60,  // 58: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	117, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	117, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	117, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	117, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	117, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	118, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	118, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	118, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	118, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	118, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
 	73,  // 64: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	117, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	118, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
 	75,  // 66: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	117, // 67: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	118, // 67: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
 	79,  // 68: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
 	80,  // 69: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
 	33,  // 70: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	117, // 71: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	118, // 71: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
 	83,  // 72: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	117, // 73: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	118, // 73: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
 	0,   // 74: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
 	84,  // 75: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
 	84,  // 76: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	84,  // 77: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	117, // 78: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	84,  // 79: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	117, // 80: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	84,  // 81: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	84,  // 82: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	117, // 83: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	117, // 84: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	117, // 85: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	117, // 86: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	117, // 87: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	117, // 88: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	117, // 89: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	104, // 90: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	106, // 91: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	117, // 92: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	117, // 93: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	117, // 94: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	117, // 95: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 96: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 97: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 98: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 99: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 100: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	43,  // 101: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	43,  // 102: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	47,  // 103: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	118, // 104: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 105: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 106: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 107: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 108: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 109: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	53,  // 110: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	55,  // 111: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	57,  // 112: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	57,  // 113: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	58,  // 114: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	59,  // 115: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	62,  // 116: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	63,  // 117: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	64,  // 118: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	119, // 119: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 120: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 121: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	65,  // 122: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	67,  // 123: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	69,  // 124: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	71,  // 125: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	74,  // 126: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	77,  // 127: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 128: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 129: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 130: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	81,  // 131: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	85,  // 132: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	85,  // 133: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	85,  // 134: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	87,  // 135: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	89,  // 136: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 137: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 138: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 139: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 140: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 141: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 142: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	51,  // 143: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	113, // 144: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 145: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	120, // 146: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	120, // 147: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	120, // 148: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	121, // 149: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	122, // 150: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	123, // 151: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 152: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	124, // 153: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	125, // 154: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	126, // 155: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	91,  // 156: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	91,  // 157: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	93,  // 158: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	93,  // 159: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	95,  // 160: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	97,  // 161: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	99,  // 162: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	101, // 163: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	103, // 164: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	107, // 165: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	109, // 166: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	111, // 167: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 168: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 169: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 170: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 171: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 172: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	50,  // 173: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	45,  // 174: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	48,  // 175: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	127, // 176: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	115, // 177: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 178: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 179: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 180: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 181: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 182: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 183: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 184: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 185: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 186: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 187: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 188: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 189: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 190: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	128, // 191: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 192: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 193: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	66,  // 194: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	68,  // 195: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	70,  // 196: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	72,  // 197: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	76,  // 198: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	78,  // 199: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 200: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 201: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 202: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	82,  // 203: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	86,  // 204: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	86,  // 205: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	86,  // 206: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	88,  // 207: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	90,  // 208: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 209: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 210: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 211: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 212: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 213: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 214: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	52,  // 215: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	114, // 216: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	115, // 217: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	129, // 218: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	129, // 219: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	129, // 220: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 221: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	130, // 222: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 223: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	131, // 224: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	132, // 225: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	133, // 226: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	134, // 227: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	92,  // 228: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	92,  // 229: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	94,  // 230: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	94,  // 231: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	96,  // 232: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	98,  // 233: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	100, // 234: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	102, // 235: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	105, // 236: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	108, // 237: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	110, // 238: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	112, // 239: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	168, // [168:240] is the sub-list for method output_type
-	96,  // [96:168] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	84,  // 77: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
+	84,  // 78: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	86,  // 79: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
+	118, // 80: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	84,  // 81: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	118, // 82: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	84,  // 83: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	84,  // 84: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	118, // 85: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	118, // 86: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	118, // 87: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	118, // 88: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	118, // 89: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	118, // 90: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	118, // 91: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	105, // 92: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	107, // 93: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	118, // 94: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	118, // 95: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	118, // 96: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	118, // 97: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 98: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 99: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 100: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 101: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 102: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 103: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	43,  // 104: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	47,  // 105: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	119, // 106: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 107: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 108: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 109: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 110: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 111: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	53,  // 112: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	55,  // 113: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	57,  // 114: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	57,  // 115: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	58,  // 116: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	59,  // 117: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	62,  // 118: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	63,  // 119: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	64,  // 120: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	120, // 121: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 122: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 123: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	65,  // 124: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	67,  // 125: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	69,  // 126: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	71,  // 127: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	74,  // 128: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	77,  // 129: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 130: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 131: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 132: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	81,  // 133: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	85,  // 134: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	85,  // 135: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	85,  // 136: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	88,  // 137: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	90,  // 138: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 139: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 140: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 141: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 142: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 143: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 144: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	51,  // 145: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	114, // 146: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 147: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	121, // 148: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	121, // 149: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	121, // 150: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	122, // 151: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	123, // 152: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	124, // 153: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 154: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	125, // 155: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	126, // 156: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	127, // 157: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	92,  // 158: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	92,  // 159: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	94,  // 160: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	94,  // 161: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	96,  // 162: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	98,  // 163: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	100, // 164: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	102, // 165: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	104, // 166: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	108, // 167: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	110, // 168: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	112, // 169: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 170: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 171: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 172: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 173: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 174: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	50,  // 175: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	45,  // 176: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	48,  // 177: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	128, // 178: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	116, // 179: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 180: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 181: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 182: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 183: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 184: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 185: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 186: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 187: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 188: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 189: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 190: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 191: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 192: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	129, // 193: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 194: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 195: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	66,  // 196: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	68,  // 197: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	70,  // 198: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	72,  // 199: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	76,  // 200: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	78,  // 201: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 202: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 203: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 204: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	82,  // 205: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	87,  // 206: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	87,  // 207: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	87,  // 208: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	89,  // 209: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	91,  // 210: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 211: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 212: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 213: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 214: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 215: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 216: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	52,  // 217: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	115, // 218: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	116, // 219: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	130, // 220: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	130, // 221: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	130, // 222: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 223: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	131, // 224: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 225: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	132, // 226: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	133, // 227: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	134, // 228: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	135, // 229: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	93,  // 230: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	93,  // 231: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	95,  // 232: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	95,  // 233: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	97,  // 234: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	99,  // 235: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	101, // 236: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	103, // 237: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	106, // 238: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	109, // 239: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	111, // 240: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	113, // 241: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	170, // [170:242] is the sub-list for method output_type
+	98,  // [98:170] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -9425,7 +9556,7 @@ func file_data_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   115,
+			NumMessages:   116,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
