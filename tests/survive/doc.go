@@ -5,12 +5,17 @@
 // come back by itself, with all of those commits, none twice, and none in part. At the end each program's own checker
 // must be content. The test needs root, for network namespaces and a small disk for each node.
 //
+// SQLite with a WAL, and LMDB, also run with a process for each client, which share a mapped file: in one task, in two
+// tasks of one node, and on the host (testdata/shared.py). The mapped pages are written back before each fault. A
+// process may fail with an error, but the others or new ones must go on.
+//
 // A second test restarts all daemons ten times, under pgbench, a Go build, a queue's consumer and holders of locks
 // (testdata/rolling.sh). None of them may see an error, and no task may start again.
 //
 // By default each program meets every kind of fault once. These variables change that:
 //
-//	DC_SURVIVE_FAULTS  how many faults each program meets on its own node; 30 with DC_LONG
-//	DC_SURVIVE_SEED    chooses the faults and the workloads; 1 by default, and a new one with DC_LONG
-//	DC_SURVIVE_BIN     a directory with the binaries to test, instead of those of this tree
+//	DC_SURVIVE_FAULTS    how many faults each program meets on its own node; 30 with DC_LONG
+//	DC_SURVIVE_SEED      chooses the faults and the workloads; 1 by default, and a new one with DC_LONG
+//	DC_SURVIVE_BIN       a directory with the binaries to test, instead of those of this tree
+//	DC_SURVIVE_PROGRAMS  a regular expression for the names of the programs to run, such as lmdb-host
 package survive

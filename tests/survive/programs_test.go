@@ -29,6 +29,8 @@ type program struct {
 	prepare, check string
 	command        string
 	connect        func(c *daemons.Cluster, node int) (*session, error)
+	layout         layout
+	hostCommand    []string // of the layout onHost, without the file and the port
 
 	schema     string
 	commit     func(c commit) string // answered by "ok"

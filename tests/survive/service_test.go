@@ -22,23 +22,43 @@ type service struct {
 	c      *daemons.Cluster
 	node   atomic.Int32 // where it has answered last
 	faults int          // that its own node has met
+	jobs   []string
 
 	mu           sync.Mutex
 	sent         []int        // by id-1, the rows of each commit
 	acknowledged map[int]bool // and those that were seen in the database, which must stay too
 }
 
-func (s *service) submit() {
-	// Two nodes and a preference keep the services together, so that most faults hit all of them.
-	spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s type=service memory=512M ports=db=%d grace=2m\n"+
-		"#dc constraints=node!=n1 prefer=node==n3\nexec %s", s.name, s.port, s.command)
-	_, err := s.c.Sh(s.prepare+`; echo "$1" | setpriv --reuid=$2 --regid=$(id -g $2) --clear-groups tee jobs/new`,
-		spec, s.user)
+func (s *service) start() {
+	_, err := s.c.Sh(s.prepare)
 	must(s.c.T, err)
+	if !s.layout.stationary() {
+		// Two nodes and a preference keep the services together, so that most faults hit all of them.
+		s.submit(s.name, s.port, "constraints=node!=n1 prefer=node==n3")
+		return
+	}
+	for _, node := range serverNodes {
+		s.startOn(node)
+	}
+}
+
+func (s *service) submit(job string, port int, placement string) {
+	resources := "memory=512M"
+	if s.layout != "" {
+		resources = "memory=256M cpu=0.05"
+	}
+	spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s type=service %s ports=db=%d grace=2m\n#dc %s\nexec %s",
+		job, resources, port, placement, s.command)
+	_, err := s.c.Sh(`echo "$1" | setpriv --reuid=$2 --regid=$(id -g $2) --clear-groups tee jobs/new`, spec, s.user)
+	must(s.c.T, err)
+	s.jobs = append(s.jobs, job)
 }
 
 // open connects to the server, wherever it runs.
 func (s *service) open() (conn *session, err error) {
+	if s.layout.stationary() {
+		return s.connect(s.c, int(s.node.Load()))
+	}
 	for node := 1; node <= daemons.Nodes; node++ {
 		if conn, err = s.connect(s.c, node); err == nil {
 			s.node.Store(int32(node))
@@ -104,6 +124,9 @@ func (s *service) work(ctx context.Context, w workload, r *rand.Rand, begun func
 	for wait := time.Duration(0); rest(wait); wait = 300 * time.Millisecond {
 		_ = s.with(func(conn *session) error { // errors are what faults cause
 			defer context.AfterFunc(ctx, conn.close)()
+			if err := s.writeBack(conn, r); err != nil {
+				return err
+			}
 			for {
 				rows, bytes := w.rows-r.IntN(w.rows/2+1), w.bytes-r.IntN(w.bytes/2+1)
 				if err := s.commit(conn, r, rows, bytes); err != nil {
@@ -123,6 +146,18 @@ func (s *service) work(ctx context.Context, w workload, r *rand.Rand, begun func
 			}
 		})
 	}
+}
+
+// writeBack has the mapped pages written back, as the kernel does every 30 s. After the next commit the file then has
+// a content that is valid and out of date.
+func (s *service) writeBack(conn *session, r *rand.Rand) error {
+	if s.layout == "" {
+		return nil
+	}
+	if err := s.commit(conn, r, 1, 10); err != nil {
+		return err
+	}
+	return conn.do("write back")
 }
 
 var isDump = regexp.MustCompile(`^-?[0-9]`) // and not an error message
@@ -149,7 +184,7 @@ func (s *service) verify(r *rand.Rand) {
 		})
 	})
 	if err := s.compare(dump, wanted); err != nil {
-		s.c.T.Fatalf("%s: %v", s.name, err)
+		s.c.T.Errorf("%s: %v", s.name, err)
 	}
 }
 
@@ -187,12 +222,13 @@ func (s *service) finish() {
 	if s.checkLive != nil {
 		must(s.c.T, s.checkLive(s.c, int(s.node.Load())))
 	}
-	_, err := s.c.Sh(`echo stop > jobs/$1/ctl; cat jobs/$1/wait; `+s.check, s.name)
+	_, err := s.c.Sh(`for job; do echo stop > jobs/$job/ctl; cat jobs/$job/wait; done; `+s.check, s.jobs...)
 	must(s.c.T, err)
 }
 
 // history is the end of the job's events and of its log.
 func (s *service) history() string {
-	out, _ := s.c.Sh(`timeout 2 cat jobs/$1/events | tail -n 20; timeout 5 tail -n 30 jobs/$1/log`, s.name)
+	out, _ := s.c.Sh(
+		`for job; do timeout 2 cat jobs/$job/events | tail -n 20; timeout 5 tail -n 30 jobs/$job/log; done`, s.jobs...)
 	return out
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/srv/dc/file"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/daemons"
 )
@@ -68,11 +70,14 @@ func TestProgramsLoseNoCommit(t *testing.T) {
 	t.Logf("DC_SURVIVE_SEED=%d", seed)
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
 	programs := []*program{postgres(t, r), sqlite(t, "delete", 7001), sqlite(t, "wal", 7002), redis(r)}
+	chosen := regexp.MustCompile(os.Getenv("DC_SURVIVE_PROGRAMS"))
+	programs = append(programs, sharedPrograms(t)...)
+	programs = slices.DeleteFunc(programs, func(p *program) bool { return !chosen.MatchString(p.name) })
 	c := daemons.Start(t, binaries.Real, os.Getenv("DC_SURVIVE_BIN"))
 	var services []*service
 	for _, p := range programs {
 		s := &service{program: p, c: c, acknowledged: map[int]bool{}}
-		s.submit()
+		s.start()
 		services = append(services, s)
 		t.Cleanup(func() {
 			if t.Failed() {
@@ -108,12 +113,13 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop()
-	// PostgreSQL is the first of the services and starts last, so that its buffered writes are fresh at the fault.
-	for _, s := range slices.Backward(services) {
+	hostCtx, stopHost := context.WithCancel(ctx)
+	defer stopHost()
+	begin := func(ctx context.Context, s *service, w workload) {
 		var begun atomic.Bool
-		for range st.clients {
+		for range w.clients {
 			own := rand.New(rand.NewPCG(r.Uint64(), 0))
-			clients.Go(func() { s.work(ctx, st.workload, own, func() { begun.Store(true) }) })
+			clients.Go(func() { s.work(ctx, w, own, func() { begun.Store(true) }) })
 		}
 		c.Await("a commit of "+s.name, func() error {
 			if !begun.Load() {
@@ -121,6 +127,25 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 			}
 			return nil
 		})
+	}
+	for _, s := range services {
+		if s.layout.stationary() {
+			s.node.Store(int32(node))
+		}
+		if s.layout == onHost {
+			begin(hostCtx, s, st.shared())
+		} else if s.layout != "" {
+			begin(ctx, s, st.shared())
+		}
+	}
+	if st.idle {
+		exposeLocks(c)
+	}
+	// PostgreSQL is the first of the services and starts last, so that its buffered writes are fresh at the fault.
+	for _, s := range slices.Backward(services) {
+		if s.layout == "" {
+			begin(ctx, s, st.workload)
+		}
 	}
 	if !st.idle {
 		c.Last(r, 0.5, 2)
@@ -134,8 +159,22 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 	c.T.Logf("%s: n%d is %s (%s)", began.Format(time.TimeOnly), node, st.fault.Name, st.workload.name)
 	st.fault.Do(c, node, r)
 	c.AwaitWhole()
+	stopHost() // nothing else ends a host process that has lost its locks, and new ones are refused while it lives
 	for _, s := range services {
 		s.verify(r)
 	}
+	if c.T.Failed() {
+		c.T.FailNow()
+	}
 	c.T.Logf("all are back after %v", time.Since(began).Round(time.Second))
+}
+
+// exposeLocks has the locks of idle programs known to a leader that meets no fault. An election or a delegation would
+// make their successors wait, and so hide a lock that outlives its holder.
+func exposeLocks(c *daemons.Cluster) {
+	c.Await("n1 to lead data/0", func() error {
+		_, err := c.Dcctl(1, "group", "move", "data/0", "--leader", "n1")
+		return err
+	})
+	time.Sleep(3 * file.DelegationIdle)
 }
