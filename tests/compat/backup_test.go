@@ -33,7 +33,10 @@ func eachBackup(t *testing.T, test func(t *testing.T, release string)) {
 	}
 	for _, archive := range archives {
 		release := filepath.Dir(archive)
-		t.Run(filepath.Base(release), func(t *testing.T) { test(t, release) })
+		t.Run(filepath.Base(release), func(t *testing.T) {
+			t.Parallel()
+			test(t, release)
+		})
 	}
 }
 

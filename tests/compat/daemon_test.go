@@ -18,14 +18,18 @@ import (
 	"missingos/ctl"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/node"
+	"missingos/tests/need"
 )
 
 // stepTimeout bounds a start of the daemon, and one script.
-const stepTimeout = 90 * time.Second
+const stepTimeout = 3 * time.Minute
 
 // TestMain also makes the test binary dcctl, a daemon and its task shim. Unlike dcd, the daemon can be given a clock
 // and a boot id.
 func TestMain(m *testing.M) {
+	if status, is := ctl.SlurmMain(os.Args); is {
+		os.Exit(status)
+	}
 	switch {
 	case filepath.Base(os.Args[0]) == "dcctl":
 		env := &ctl.Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv}
@@ -74,6 +78,7 @@ type machine struct {
 }
 
 func newMachine(t *testing.T) *machine {
+	need.Program(t, "jq", "kcat", "etcdctl", "runc")
 	// The name of t.TempDir can be too long for the path of the daemon's socket.
 	root, err := os.MkdirTemp("", "dc-compat-")
 	must(t, err)
@@ -111,7 +116,7 @@ func (m *machine) start(program string, args ...string) {
 	must(m.t, err)
 	defer log.Close()
 	daemon, exited := exec.Command(program, args...), make(chan struct{})
-	daemon.Stdout, daemon.Stderr = log, log
+	daemon.Dir, daemon.Stdout, daemon.Stderr = m.dir, log, log
 	daemon.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must(m.t, daemon.Start())
 	m.daemon, m.exited = daemon, exited

@@ -60,3 +60,12 @@ await_sample() {
 
 # sample NAME: print what had been measured at a time that await_sample has noted.
 sample() { call metrics/query "until=$(cat "data/notes/$1") sum(dc_node_cpu_seconds_total)"; }
+
+# endpoint PROTOCOL: wait until the node listens for Kafka's or etcd's clients, and print the address.
+endpoint() { eventually sh -c "dcctl $1 status --json | jq -r '.endpoints[0] // empty' | grep ."; }
+
+kafka() { kcat -q -b "$(endpoint kafka)" "$@"; }
+
+etcd() { etcdctl --endpoints "$(endpoint etcd)" --dial-timeout 60s --command-timeout 60s "$@"; }
+
+slurm() { (exec -a "$1" dcctl "${@:2}"); }
