@@ -44,7 +44,7 @@ func TestWhatAReleaseStoredOpensWhole(t *testing.T) {
 	for _, archive := range archives {
 		release := filepath.Dir(archive)
 		t.Run(filepath.Base(release), func(t *testing.T) {
-			t.Parallel() // only the releases, since two copies of one node would share their cgroups
+			t.Parallel()
 			t.Run("after a crash", func(t *testing.T) { upgrade(t, release, false) })
 			t.Run("after a reboot", func(t *testing.T) { upgrade(t, release, true) })
 		})

@@ -33,7 +33,6 @@ func load(dir string) (*module, error) {
 			continue
 		}
 		m.Path = p.Module.Path
-		adoptMovedTypes(p.Types)
 		m.Packages = append(m.Packages, p.Types)
 	}
 	if len(m.Packages) == 0 {
@@ -48,7 +47,7 @@ func isInternal(p *types.Package) bool {
 
 // adoptMovedTypes makes the types of internal packages for which p has an alias look as if p declared them. apidiff
 // takes a type of another package for a different type; this way it compares the fields and methods. go/types has no
-// call that changes the package of a declaration, so the field is set directly.
+// call that changes the package or the name of a declaration, so the fields are set directly.
 func adoptMovedTypes(p *types.Package) {
 	for _, name := range p.Scope().Names() {
 		alias, ok := p.Scope().Lookup(name).(*types.TypeName)
@@ -56,13 +55,20 @@ func adoptMovedTypes(p *types.Package) {
 			continue
 		}
 		if moved, ok := types.Unalias(alias.Type()).(*types.Named); ok && isInternal(moved.Obj().Pkg()) {
-			field := reflect.ValueOf(moved.Obj()).Elem().FieldByName("pkg")
-			reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Set(reflect.ValueOf(p))
+			for key, value := range map[string]reflect.Value{"pkg": reflect.ValueOf(p), "name": reflect.ValueOf(name)} {
+				field := reflect.ValueOf(moved.Obj()).Elem().FieldByName(key)
+				reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Set(value)
+			}
 		}
 	}
 }
 
+// changesSince adopts the moved types on both sides. Afterwards m cannot be written as a baseline, in which such an
+// alias would refer to itself.
 func (m *module) changesSince(old *apidiff.Module) apidiff.Report {
+	for _, p := range slices.Concat(old.Packages, m.Packages) {
+		adoptMovedTypes(p)
+	}
 	return apidiff.ModuleChanges(old, &m.Module)
 }
 

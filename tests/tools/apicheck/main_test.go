@@ -12,12 +12,15 @@ var released = map[string]string{
 	"limit/limit.go": "package limit\nconst Max = 10\n",
 	"moved/moved.go": `package moved
 import "example/internal/home"
-var _ home.Same
+type Early = home.Early
+type OtherSize = home.Size
 type Size struct { Bytes int }; func (Size) Zero() bool { return true }
 func Largest() Size { return Size{} }
 `,
 	"internal/home/home.go": `package home
 type Same struct { Bytes int }; func (Same) Zero() bool { return true }
+type Early struct { Count int }
+type Size struct { Bits int }
 type Less struct { Bytes int }
 `,
 	"api/api.go": `package api
@@ -77,6 +80,7 @@ func TestCheckReportsBreaksAndAllowsAdditions(t *testing.T) {
 		{"removed alias", "type Record = Row", "", "./api.Record: removed"},
 		{"moved type", size, "type Size = home.Same", ""},
 		{"moved type without its method", size, "type Size = home.Less", "Zero: removed"},
+		{"field of a type that moved before the release", "Count int", "", "Count: removed"},
 		{"removed variable", "var Default Row", "", "./api.Default: removed"},
 		{"struct no longer comparable", "Key string", "Key string; tags []string", "./api.Row: old is comparable"},
 		{"changed constant", "Max = 10", "Max = 5", "./limit.Max: value changed"},
