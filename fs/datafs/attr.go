@@ -101,14 +101,8 @@ func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a 
 	if err == nil {
 		a, err = h.inode.settled(ctx, a)
 	}
-	switch {
-	case err != nil:
-	case h.pages != nil:
-		err = h.pages.beforeRead(ctx, in.Pid)
-	default:
-		if err = f.beforeAttributes(ctx, h.inode); err == nil && !h.direct && !f.guest {
-			h.inode.beforeCachedRead(ctx)
-		}
+	if err == nil {
+		err = h.beforeRead(ctx, in.Pid)
 	}
 	return a, f.status(ctx, err)
 }
@@ -149,7 +143,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
 			return f.status(ctx, err)
 		}
-		n.admitWriter(ctx, f)
+		n.beforeTruncate(ctx, f)
 	}
 	var next *inode
 	if set.Mtime != nil { // it goes with the commit of the file's own writes
@@ -178,10 +172,7 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		f.losses.forget(ino)
 	}
 	if n != nil && set.Size != nil {
-		n.twins.zeroed(f, *set.Size, file.MaxFileBytes)
-		n.truncatedPages(f, a)
-		a = f.saw(a)
-		n.updateOthers(ctx, f) // this kernel writes no page back before it has the answer
+		a = n.truncated(ctx, f, a)
 	} else {
 		a = f.changed(ctx, a)
 	}

@@ -1,7 +1,6 @@
 package datafs
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -25,11 +24,9 @@ const (
 	// A node that is in the middle of a burst of writes keeps file.ClaimBuffer for up to writeTurn after a recall.
 	// The burst is over after a pause of writePause.
 	writeTurn, writePause = 50 * time.Millisecond, 2 * time.Millisecond
-	// dropWithin is how long another node waits for this node's kernel to drop its pages.
-	dropWithin     = time.Second
-	claimLook      = time.Millisecond       // how often those are looked for
-	reclaimLook    = 400 * time.Millisecond // well within the lease for which a new leader waits
-	reclaimWorkers = 16
+	claimLook             = time.Millisecond       // how often those are looked for
+	reclaimLook           = 400 * time.Millisecond // well within the lease for which a new leader waits
+	reclaimWorkers        = 16
 )
 
 // Claims orders this node's use of files with that of other nodes; see [file.Claim]. client.Data is one. With a
@@ -42,12 +39,11 @@ type Claims interface {
 
 // inodeClaims is an inode's part in claims.
 type inodeClaims struct {
-	inUse    atomic.Uint32 // a file.Claim: what users and paging need
-	claiming atomic.Int32  // calls that wait for file.ClaimBuffer, or have just been granted it
-	paging   atomic.Bool   // a kernel that follows changes has pages of the file
-	mappable atomic.Bool   // it has been opened for reading and writing, which a shared writable mapping needs
-	shared   atomic.Bool   // another node has asked to write to it
-	catching atomic.Int32  // drops of pages under way that follow another node's change
+	inUse     atomic.Uint32 // a file.Claim: what users and paging need
+	claiming  atomic.Int32  // calls that wait for file.ClaimBuffer, or have just been granted it
+	paging    atomic.Bool   // a kernel that follows changes has pages of the file
+	unclaimed atomic.Int32  // for how many looks in a row those pages have lacked their claim
+	cutOff    atomic.Bool   // they are dropped for that, and each read asks the leader
 
 	pagedBy atomic.Pointer[opener] // for whom the kernel has read pages last
 
@@ -94,9 +90,6 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	if err := n.busyHere(ctx, h.view, h.claims); err != nil {
 		return err
 	}
-	if h.writable {
-		n.admitWriter(ctx, h.writesThrough())
-	}
 	var err error
 	switch modes, buffer, ok := n.claimed(); {
 	case !ok:
@@ -122,14 +115,6 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	return nil
 }
 
-// writesThrough gives the connection whose pages have the handle's writes, or nil.
-func (h *handle) writesThrough() *FS {
-	if h.view == nil || h.view.guest && h.pages == nil {
-		return nil
-	}
-	return h.view
-}
-
 // use notes a handle that needs claims, and whether it has them; unuse notes its end.
 func (n *inode) use(h *handle, granted bool) {
 	n.mu.Lock()
@@ -137,18 +122,8 @@ func (n *inode) use(h *handle, granted bool) {
 	if n.users == nil {
 		n.users = map[*handle]bool{}
 	}
-	_, known := n.users[h]
-	// An inherited handle may have other writers beside it that are not known yet.
-	if !known && h.flags&unix.O_ACCMODE == unix.O_RDWR && h.writesThrough() != nil && !h.isInherited() {
-		p := n.pagesInLocked(h.view)
-		others := n.neededLocked(func(o *handle) bool { return o.writesThrough() != h.view })
-		p.withoutTwins = p.withoutTwins || others&file.ClaimWrite == 0
-	}
 	n.users[h] = granted
 	n.inUse.Or(uint32(h.claims))
-	if h.flags&unix.O_ACCMODE == unix.O_RDWR {
-		n.mappable.Store(true)
-	}
 }
 
 func (n *inode) unuse(h *handle) {
@@ -207,7 +182,8 @@ func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool
 }
 
 // claimPages is called before the kernel is given pages of the file. If the claim cannot be had now, reclaim gets it.
-func (n *inode) claimPages(ctx context.Context) {
+func (n *inode) claimPages(ctx context.Context, by *opener) {
+	n.pagedBy.Store(by)
 	if n.paging.Load() {
 		return
 	}
@@ -221,6 +197,20 @@ func (n *inode) claimPages(ctx context.Context) {
 	if ok && modes&file.ClaimCache == 0 && n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, false) == nil {
 		_ = n.refresh(ctx) // the read reports what is wrong with the file
 	}
+}
+
+// staysUnclaimed is called every reclaimLook. It is true once, when the pages have lacked their claim for longer than a
+// planned change of leader takes.
+func (n *inode) staysUnclaimed() bool {
+	if !n.paging.Load() {
+		return false
+	}
+	if modes, _, ok := n.claimed(); ok && modes&file.ClaimCache == 0 {
+		return n.unclaimed.Add(1) == 2
+	}
+	n.unclaimed.Store(0)
+	n.cutOff.Store(false)
+	return false
 }
 
 // InUse implements file.ClaimHolder.
@@ -248,71 +238,19 @@ func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Cla
 // flushes, so that nodes which write at the same time each get a batch through, and not one write a turn.
 func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func()) {
 	if n := c.fs.open(ino); n != nil {
-		n.shared.Store(true)
+		n.pages.Share()
 		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
 		pollUntil(ctx, writeTurn, func() bool {
 			_, mtime := n.known()
 			return time.Since(timeOf(mtime)) > writePause || !n.dirtySince(0)
 		})
-		if n.mappable.Load() {
-			n.withKernel(ctx, n.dropAllPages)
-		}
+		n.collectStores(ctx, nil)
 		_ = n.handOver(ctx) // the second flush tries again
 	}
 	stop()
 	if n := c.fs.open(ino); n != nil {
 		if err := n.handOver(ctx); err != nil {
 			c.fs.cfg.Log.Warn("written data could not be published for another writer", "inode", uint64(ino), "err", err)
-		}
-	}
-}
-
-// behind tells whether another node has changed the file since the kernel's pages were last known to be right.
-func (n *inode) behind() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.paged < n.last.Version
-}
-
-// followChange has the kernel take in another node's change: it learns the size, and drops its pages.
-func (n *inode) followChange(ctx context.Context) {
-	later := n.claiming.Load() == 0 // else the change was published because a write of this node comes after it
-	n.withKernel(ctx, func(ctx context.Context) error {
-		if later {
-			n.catching.Add(1)
-			defer n.catching.Add(-1)
-		}
-		if err := n.refresh(ctx); err != nil {
-			return err
-		}
-		var err error
-		for _, p := range n.allPages() {
-			if state, _ := p.present(); !p.have(fileState{version: state.version}, 0) {
-				n.shared.Store(true)
-			}
-			err = cmp.Or(err, p.catchUp(ctx))
-		}
-		return err
-	})
-}
-
-// withKernel runs fn, which waits for the kernel's pages, and waits for it as long as that is safe. A write of this
-// node holds its pages while it waits for another node, which may be waiting for the caller; then fn goes on alone.
-func (n *inode) withKernel(ctx context.Context, fn func(context.Context) error) {
-	done := make(chan struct{})
-	n.fs.blocks.background(func(ctx context.Context) {
-		defer close(done)
-		if err := fn(ctx); err != nil {
-			n.fs.cfg.Log.Debug("cannot drop the kernel's cached pages", "inode", uint64(n.ino), "err", err)
-		}
-	})
-	look := time.NewTicker(claimLook)
-	defer look.Stop()
-	for began := time.Now(); n.claiming.Load() == 0 && time.Since(began) < dropWithin && ctx.Err() == nil; {
-		select {
-		case <-done:
-			return
-		case <-look.C:
 		}
 	}
 }
@@ -340,6 +278,7 @@ func (f *FS) keepClaims(ctx context.Context) (open bool) {
 	all := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
 	open = len(all) > 0
+	f.tendPages(all)
 	all = slices.DeleteFunc(all, func(n *inode) bool {
 		missing, writes := n.missingClaims()
 		return missing == 0 && !writes

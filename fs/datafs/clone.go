@@ -59,7 +59,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	case err == nil && n == 0:
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
 	}
-	if to.inode.afterChange(ctx, f); err == nil && to.sync {
+	if to.inode.afterChange(ctx, to.pages); err == nil && to.sync {
 		err = to.fsync(ctx, cancel, &in.InHeader)
 	}
 	return uint32(n), f.status(ctx, err)
@@ -106,7 +106,7 @@ func (n *inode) replaced(a file.Attr) {
 	if n.fresh, n.clones = true, n.clones+1; a.Version < n.last.Version {
 		return
 	}
-	n.last = a
+	n.setLastLocked(a)
 	if n.content != nil && n.content.Attr.Version != a.Version {
 		n.content = nil
 	}
@@ -123,6 +123,5 @@ func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Cl
 		return 0, err
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	defer n.wroteAroundPages(nil)
 	return int64(m), n.write(ctx, who, to, false, c.ToOff, buf[:m])
 }

@@ -115,28 +115,6 @@ func (h *handle) forget() {
 	_ = h.holder.Load().countFragile(-1) // a mark too many is safe
 }
 
-// pagesRecord is the id of the record that tells what the pages of a file are based on. No handle has that number.
-func pagesRecord(ino file.Ino) uint64 { return uint64(ino) | 1<<63 }
-
-// recordPagesLocked follows a change of pagedVersionLocked. A version that is too low only causes needless doubt.
-func (n *inode) recordPagesLocked() {
-	if !n.ownMappable || n.fs.records == nil {
-		return
-	}
-	if version := n.pagedVersionLocked(); n.recorded != version+1 {
-		putRecord(n.fs.records, pagesRecord(n.ino), savedState{Files: []savedFile{{Ino: n.ino, Paged: version}}})
-		n.recorded = version + 1
-	}
-}
-
-func (n *inode) forgetPagesRecord() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.ownMappable = false; n.recorded != 0 {
-		n.fs.records.Remove(pagesRecord(n.ino))
-	}
-}
-
 // tieForLock comes before a thread gets a lock through h. The shim of a sandbox ends its task by itself.
 func (h *handle) tieForLock(pid uint32) error {
 	f, t := h.view, h.task

@@ -7,11 +7,12 @@ import (
 	"sync"
 
 	"missingos/fs/datafs/internal/marks"
+	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc/file"
 )
 
-// taskPages has a mark for each file that a task with a sandbox may have mapped for writing. It says since which
-// version others may have changed the file, which the next daemon must know for pages whose twins are lost.
+// taskPages has a mark for each file of which a task with a sandbox may have pages. The next daemon drops those. The
+// mark says since which version others may have changed the file, which it must know for pages whose twins are lost.
 // Its lock comes after inode.mu and task.mu.
 type taskPages struct {
 	mu    sync.Mutex
@@ -21,7 +22,7 @@ type taskPages struct {
 type pagedFile struct {
 	slot      marks.Slot
 	version   uint32 // the low bits, since a mark has no room for more
-	inherited bool   // from an earlier daemon; it lasts as long as the task, whose handles may not all be known
+	inherited bool   // from an earlier daemon; it lasts until the pages are dropped, since handles may not be known
 }
 
 func (p *taskPages) setLocked(ino file.Ino, id attemptID, f *pagedFile) {
@@ -129,16 +130,45 @@ func (t *task) inheritedVersion(ino file.Ino) (version uint32, ok bool) {
 	return 0, false
 }
 
+// inheritedFiles lists those files.
+func (t *task) inheritedFiles() (inos []file.Ino) {
+	if t == nil {
+		return nil
+	}
+	p := &t.losses.pages
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for ino, tasks := range p.files {
+		if f := tasks[t.attempt]; f != nil && f.inherited {
+			inos = append(inos, ino)
+		}
+	}
+	return inos
+}
+
+// droppedPages notes that the task's kernel has no pages of a file left from earlier daemons.
+func (t *task) droppedPages(ino file.Ino) {
+	if t == nil {
+		return
+	}
+	p := &t.losses.pages
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f := p.files[ino][t.attempt]; f != nil {
+		f.inherited = false
+	}
+}
+
 // checkTaskPages finds out what the pages of t may lack, given its inheritedVersion. The file has just been refreshed.
-func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *inheritedPages, err error) {
+func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *twins.Doubt, err error) {
 	n.mu.Lock()
 	version := n.last.Version
 	others := slices.ContainsFunc(n.writers, func(w writer) bool { return w.task != t })
 	n.mu.Unlock()
 	behind := uint64(uint32(version) - paged)
-	pages := &inheritedPages{known: !others && behind == 0}
+	pages := &twins.Doubt{Known: !others && behind == 0}
 	if log, ok := n.fs.cfg.Service.(WriteLog); ok && !others && behind > 0 && behind <= version {
-		pages.changed, pages.known, err = log.Written(ctx, n.ino, version-behind, version)
+		pages.Changed, pages.Known, err = log.Written(ctx, n.ino, version-behind, version)
 	}
 	return pages, err
 }

@@ -32,6 +32,9 @@
 // nodes, and have the kernel drop its pages when another node changes a file. Of a mapped page only the bytes that
 // were stored are written back (mapped.go).
 //
+// Each connection has its own pages, and internal/pagecache decides when they go (pages.go). Programs that need shared
+// memory are refused on all connections but one (mappers.go, databases.go).
+//
 // The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
 // (permit.go). A request on a handle acts as the handle's opener.
 //
@@ -42,5 +45,5 @@
 //
 // Lock order: an inode's locking turn, its flush turn, the locks of kernelcache,
 // then FS.mu or inode.mu, which are never held together and never across an RPC.
-// The service's lock on its claims comes between inode.mu and FS.mu; twins.mu is taken last.
+// The service's lock on its claims comes between inode.mu and FS.mu; those of pagecache and twins are taken last.
 package datafs

@@ -47,18 +47,21 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
 		return f.status(ctx, err)
 	}
+	defer n.afterChange(ctx, h.pages)
 	if punches || in.Mode&zero != 0 {
 		if err := n.punchHole(ctx, off, end, in.Mode == zero); err != nil {
 			return f.status(ctx, err)
 		}
-		n.twins.zeroed(f, off, end)
-		n.afterChange(ctx, f)
+		h.pages.Twins.Zeroed(off, end)
 	}
 	if fills {
 		err = n.fillHoles(ctx, off, end, in.Mode&keep != 0)
 	}
 	if err == nil && in.Mode == 0 {
 		err = n.extend(ctx, end)
+	}
+	if in.Mode&keep == 0 { // the other kernels need the size
+		n.pages.Changed(h.pages, true, true)
 	}
 	return f.status(ctx, err)
 }
@@ -110,7 +113,7 @@ func (n *inode) commitNow(ctx context.Context, change func(file.Attr) file.Commi
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(c.Pieces) > 0 {
-		n.bypassedLocked(nil)
+		n.changedAroundPagesLocked()
 	}
 	n.newsLocked(&c, attr)
 	return nil

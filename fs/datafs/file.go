@@ -28,7 +28,7 @@ type handle struct {
 	appends  bool // it was opened with O_APPEND
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
-	pages    *connectionPages         // nil unless it is a cached one
+	pages    *connPages               // of its connection; nil for the daemon's own use
 	opener   uint32                   // the thread that opened it
 	by       *opener                  // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
@@ -134,14 +134,10 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil {
 		return f.status(ctx, err)
 	}
-	if h.writable && !f.guest && h.inode.behind() { // another node has published for this open
+	if h.writable && !f.guest && h.pages.LacksVersion() { // another node has published for this open
 		h.inode.followChange(ctx)
 	}
-	if h.pages != nil {
-		a = h.prepareCached(ctx)
-	}
-	f.kernel.Opened(a)
-	h.keepPages(a, out)
+	h.keepPages(ctx, a, out)
 	return fuse.OK
 }
 
@@ -186,6 +182,7 @@ func (f *FS) claimOpen(ctx context.Context, in *fuse.InHeader, h *handle, fh uin
 		f.Release(nil, &fuse.ReleaseIn{InHeader: *in, Fh: fh})
 		return err
 	}
+	h.inode.collectStores(ctx, h.pages)
 	if h.claims != 0 {
 		h.inode.mu.Lock()
 		defer h.inode.mu.Unlock()
@@ -227,7 +224,7 @@ func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.Ope
 
 // bypasses tells whether the handle is opened with FOPEN_DIRECT_IO.
 func (h *handle) bypasses() bool {
-	cached := h.number&cachedBit != 0 || h.flags&fmodeExec != 0
+	cached := h.isCached() || h.flags&fmodeExec != 0
 	return h.appends || !cached && (h.view.guest || !h.writable && h.view.mapsDirect.Load())
 }
 
@@ -253,17 +250,11 @@ func (f *FS) addHandle(h *handle) {
 	h.direct = h.flags&unix.O_DIRECT != 0 || h.bypasses()
 	mappable := !f.guest && mode == unix.O_RDWR
 	n.mu.Lock()
-	h.drops, n.ownMappable = n.drops, n.ownMappable || mappable
-	n.recordPagesLocked()
+	h.drops = n.drops
+	h.openPagesLocked()
 	n.mu.Unlock()
 	if mappable {
 		h.mappable = f.losses.markMappable(n.ino, h.attempt)
-	}
-	if h.number&cachedBit != 0 {
-		n.addCached(h, h.isInherited())
-	}
-	if f.guest && h.writable {
-		n.bypassed.Store(true)
 	}
 	f.mu.Lock()
 	f.handles[h.number] = h
@@ -370,7 +361,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	var err error
 	if h.writable {
 		err = h.told(ctx, h.inode.flush(ctx))
-		h.inode.updateOthers(ctx, f)
+		h.inode.updateOthers(ctx, h.pages)
 	}
 	return f.status(ctx, cmp.Or(err, h.unlockProcess(ctx, in.LockOwner)))
 }
@@ -384,7 +375,7 @@ func (f *FS) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
-	defer h.inode.updateOthers(ctx, f)
+	defer h.inode.updateOthers(ctx, h.pages)
 	return f.status(ctx, h.fsync(ctx, cancel, &in.InHeader))
 }
 
@@ -416,9 +407,8 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
 	}
 	_, _ = h.checkLocks(ctx) // a loss that nobody has heard of is not left for who opens the file next
-	if n.unuse(h); h.pages != nil {
-		n.removeCached(h)
-	}
+	n.unuse(h)
+	h.closePages()
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

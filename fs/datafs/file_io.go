@@ -6,6 +6,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/pagecache"
+	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -27,31 +29,24 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if err := h.checkRead(); err != nil {
 		return nil, f.status(ctx, err)
 	}
-	// Only reads that bypass the kernel's cache name their lock owner. Nobody can change a program that is running.
-	paging := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.claims != file.ClaimExec
-	races, pages := false, (*connectionPages)(nil)
-	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 {
-		pages = h.inode.pagesIn(f)
-		pages.filling()
+	read := h.fillPages
+	if in.ReadFlags&fuse.READ_LOCKOWNER != 0 { // only reads that bypass the kernel's cache name their lock owner
+		read = h.read
 	}
-	if paging {
-		h.usesPages(ctx)
-		use := pageUse{in.Pid, int64(in.Offset), int64(in.Offset) + int64(in.Size)}
-		races = pages != nil && pages.missed.readingPages(use)
-	}
-	if h.direct || in.Flags&unix.O_DIRECT != 0 {
-		if err := h.inode.refresh(ctx); err != nil {
-			return nil, f.status(ctx, err)
-		}
-	}
-	n, err := h.inode.read(ctx, int64(in.Offset), buf[:min(len(buf), int(in.Size))])
+	n, err := read(ctx, in, buf[:min(len(buf), int(in.Size))])
 	if err != nil {
 		return nil, f.status(ctx, err)
 	}
-	if pages.notePageEnd(int64(in.Offset) + int64(n)); paging {
-		h.inode.gavePages(f, int64(in.Offset), buf[:n], races)
-	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
+}
+
+func (h *handle) read(ctx context.Context, in *fuse.ReadIn, dst []byte) (int, error) {
+	if h.direct || in.Flags&unix.O_DIRECT != 0 || h.inode.cutOff.Load() {
+		if err := h.inode.refresh(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return h.inode.read(ctx, int64(in.Offset), dst)
 }
 
 // Write implements fuse.RawFileSystem.
@@ -59,9 +54,7 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if in.WriteFlags&fuse.WRITE_CACHE == 0 {
 		written, st := f.write(cancel, in, data)
 		if int(written) < len(data) && in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 {
-			if n := f.open(file.Ino(in.NodeId)); n != nil {
-				n.wroteAroundPages(nil) // the kernel may keep the refused bytes in its pages, for other handles to read
-			}
+			f.refusedPages(file.Ino(in.NodeId))
 		}
 		return written, st
 	}
@@ -72,8 +65,19 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	n, st := f.write(cancel, in, data)
 	if int(n) < len(data) {
 		f.losePages(ino, by)
+		f.refusedPages(ino)
 	}
 	return n, st
+}
+
+// refusedPages follows a write that has failed. The kernel may keep its bytes in the pages, for others to read.
+func (f *FS) refusedPages(ino file.Ino) {
+	if n := f.open(ino); n != nil {
+		if p := n.pages.Conn(f); p != nil {
+			p.Refused()
+			n.recordPages()
+		}
+	}
 }
 
 func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
@@ -97,7 +101,12 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	defer room.release()
 	data = data[:length]
 	defer h.inode.beginWrite()()
-	if err := h.write(ctx, in, data); err != nil {
+	if in.WriteFlags&fuse.WRITE_CACHE != 0 {
+		err = h.writeBack(ctx, int64(in.Offset), data)
+	} else {
+		err = h.write(ctx, in, data)
+	}
+	if err != nil {
 		return 0, f.status(ctx, err)
 	}
 	if h.sync || in.Flags&unix.O_DSYNC != 0 {
@@ -108,54 +117,21 @@ func (f *FS) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	return uint32(len(data)), fuse.OK
 }
 
-// write takes the data of a request, and notes what it means for the kernel's pages.
-func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error {
+// buffer takes the data of a write(2). applied is as for a placement.
+func (h *handle) buffer(ctx context.Context, in *fuse.WriteIn, data []byte, route pagecache.Route, applied bool) error {
 	who, _ := dc.PrincipalOf(ctx)
-	n, off, mapped := h.inode, int64(in.Offset), in.WriteFlags&fuse.WRITE_CACHE != 0
-	cached := in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 // only writes that bypass the cache name their lock owner
-	var conflict error                                // of some mapped page; the others are written
-	take := func() error {
-		var sums []sumChange
-		// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
-		err := n.writeFrom(ctx, who, h, !mapped && in.Flags&unix.O_APPEND != 0, off, func() (p []byte, err error) {
-			if mapped {
-				p, conflict, err = n.mergePages(ctx, h.view, off, data)
-				return p, err
-			}
-			if cached {
-				sums = n.sumsAfter(ctx, h.view, off, data)
-			}
-			return data, n.dropPrivileges(ctx, in.WriteFlags&fuse.WRITE_KILL_SUIDGID == 0)
-		})
-		if err == nil {
-			n.twins.changeSums(sums)
+	// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
+	n, at := h.inode, placement{int64(in.Offset), in.Flags&unix.O_APPEND != 0, applied}
+	var sums []twins.SumChange
+	err := n.writeFrom(ctx, who, h, at, func() ([]byte, error) {
+		if route == pagecache.Through {
+			read := func(off int64, dst []byte) error { return n.readSoon(ctx, off, dst) }
+			sums = h.pages.Twins.SumsAfter(at.off, data, read)
 		}
-		return err
+		return data, n.dropPrivileges(ctx, in.WriteFlags&fuse.WRITE_KILL_SUIDGID == 0)
+	})
+	if err == nil {
+		h.pages.Twins.ChangeSums(sums)
 	}
-	if p := n.pagesIn(h.view); cached && !mapped && p != nil {
-		if h.view.guest {
-			h.usesPages(ctx)
-		}
-		err := p.writeThrough(ctx, in.Pid, off, data, take)
-		n.wroteAroundPages(h.view)
-		if len(n.allPages()) > 1 {
-			ctx, cancel := context.WithTimeout(ctx, pageUse{in.Pid, off, off + int64(len(data))}.waitsForDrop())
-			defer cancel()
-			n.updateOthers(ctx, h.view) // whose writers may be waiting for this connection's pages
-		}
-		return err
-	}
-	if err := take(); err != nil {
-		return err
-	}
-	if cached {
-		n.wrotePages(h.view, off, data, mapped)
-	}
-	if mapped { // a drop of pages may be waiting for this request
-		n.wroteAroundPages(h.view)
-	} else {
-		n.wroteAroundPages(nil)
-		n.afterChange(ctx, h.view)
-	}
-	return conflict
+	return err
 }

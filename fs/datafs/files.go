@@ -227,10 +227,11 @@ func (f Files) write(ctx context.Context, name string, p []byte, off int64, appe
 	}
 	who, _ := dc.PrincipalOf(ctx)
 	return f.use(ctx, a.Ino, fuse.W_OK, func(h *handle) error {
+		h.inode.pages.Share()
+		h.inode.collectStores(ctx, nil)
 		if err := h.inode.write(ctx, who, h, appending, off, p); err != nil {
 			return err
 		}
-		h.inode.wroteAroundPages(nil)
 		defer h.inode.afterChange(ctx, nil)
 		return h.told(ctx, then(h.inode))
 	})

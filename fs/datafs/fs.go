@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -105,7 +106,7 @@ type shared struct {
 	deferred   deferredFiles
 	losses     *losses
 	hostTasks  atomic.Pointer[HostTasks]
-	twinStore  twinStore
+	twinStore  twins.Store
 	own        *FS // the node's own mount
 	walker     pathWalker
 	recent     recentLookups
@@ -154,6 +155,7 @@ func New(cfg Config) *FS {
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
+	f.twinStore.Dir = cfg.SpillDir
 	f.own, f.started = f, time.Now()
 	if cfg.Path != "" {
 		f.pages.root = filepath.Dir(cfg.Path)

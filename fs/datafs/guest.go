@@ -61,7 +61,7 @@ func (f *FS) earlierFlags(fh uint64) (flags uint32, safe bool) {
 }
 
 // Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
-// of its own (see Attach), whose pages only cached handles use. left is what leave gave in an earlier daemon.
+// of its own (see Attach), whose pages only cached handles read. left is what leave gave in an earlier daemon.
 // leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door, true)
@@ -106,7 +106,7 @@ func (f *FS) leave() map[uint64]uint32 {
 		} else if h.writable && h.condition() == f.fence {
 			_ = h.inode.sync(ctx) // if that fails, the next fsync goes through the whole file
 			left[fh] = h.flags
-		} else if !h.writable && h.pages != nil {
+		} else if !h.writable && h.isCached() {
 			left[fh] = h.flags
 		}
 		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
@@ -184,15 +184,11 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 		return h, nil
 	}
 	delete(f.inherited, fh)
-	if !f.guest && (flags&unix.O_ACCMODE == unix.O_RDWR || fh&cachedBit != 0) { // there was no room for its record
-		n := f.acquire(&c)
-		defer f.release(n)
-		n.inheritPages(0)
-	} else if fh&cachedBit == 0 {
+	if fh&cachedBit == 0 && (f.guest || flags&unix.O_ACCMODE != unix.O_RDWR) {
 		flags |= unix.O_DIRECT
 	}
 	h := f.newHandle(fh, by, flags, &c)
-	if h.pages != nil {
+	if h.pages.Follows() {
 		h.usesPages(ctx)
 		f.blocks.background(h.inode.followChange)
 	}
@@ -200,7 +196,7 @@ func (f *FS) revive(ctx context.Context, in *fuse.InHeader, ino file.Ino, fh uin
 		h.inode.use(h, true) // tendClaims gets them back
 	}
 	if h.writable {
-		h.inode.admitWriter(ctx, h.writesThrough())
+		h.inode.collectStores(ctx, h.pages)
 	}
 	return h, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/fs/datafs/internal/pagecache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
@@ -38,11 +39,10 @@ type inode struct {
 	gone chan struct{} // made at the last release, under fs.mu, and closed when that is done
 
 	readers readers
-	twins   twins
+	pages   pagecache.File[*FS]
 
 	taking sync.Mutex // held from the preparation of a write until it is buffered
 
-	connectionPages // of the node's own mount
 	inodeClaims
 	inodeWriters
 	inodeRestart
@@ -51,14 +51,15 @@ type inode struct {
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
-	bypassed  atomic.Bool           // a task has opened it for writing, unknown to the pages of the node's mount
-	tree      atomic.Uint64         // see Writeback.ExpectWrite
-	locked    atomic.Bool           // a lock has been asked for
-	locking   chan struct{}         // holds a token while somebody uses owners
-	owners    map[file.Lock]*handle // through which each owner (see allOf) locked last
-	times     *lastTimes            // to be set with the last commit; of who has the turn
-	syncing   bool                  // who has the turn publishes for an fsync
-	streaming bool                  // who has the turn publishes only because the buffer fills
+	lastMapper atomic.Int64          // see findMapper
+	tree       atomic.Uint64         // see Writeback.ExpectWrite
+	locked     atomic.Bool           // a lock has been asked for
+	locking    chan struct{}         // holds a token while somebody uses owners
+	owners     map[file.Lock]*handle // through which each owner (see allOf) locked last
+	presence   presence
+	times      *lastTimes // to be set with the last commit; of who has the turn
+	syncing    bool       // who has the turn publishes for an fsync
+	streaming  bool       // who has the turn publishes only because the buffer fills
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of
@@ -85,9 +86,9 @@ type inode struct {
 	copies             copyChecks
 	quotas             inodeQuotas
 	nameless           bool
-	connections        []*connectionPages // copied on change; see allPages
-	losses             int                // how often its locks were lost
-	forfeit            bool               // what is not published was written before the last of those
+	cachedHandles      map[*handle]struct{}
+	losses             int  // how often its locks were lost
+	forfeit            bool // what is not published was written before the last of those
 }
 
 // acquire gives the state of ino with one more reference. c is what its open answered.
@@ -101,9 +102,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	}
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
-		n.file, n.view, n.dropTurn = n, f.own, make(chan struct{}, 1)
-		n.connections = []*connectionPages{&n.connectionPages}
-		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
+		n.locking, n.owners = make(chan struct{}, 1), map[file.Lock]*handle{}
 		n.loading = make(chan struct{}, 1)
 		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
 		n.quotas = inodeQuotas{counted: c.Attr.Quotas, limits: c.Attr.Quotas, base: c.Attr.Allocated}
@@ -127,7 +126,6 @@ func (f *FS) release(n *inode) (last bool) {
 	if !last {
 		return false
 	}
-	n.forgetTwins(func(*FS, uint64) bool { return true })
 	n.forgetPagesRecord()
 	f.losses.pages.closed(f.losses.table.Load(), n.ino)
 	f.quotas.setTrashed(n, false)
@@ -150,7 +148,7 @@ func (n *inode) dropLocked(cause error) {
 	n.noteDropLocked(cause)
 	n.dirty, n.flushing, n.tail, n.flushingTail = buffer{}, buffer{}, nil, nil
 	n.forfeit = false
-	n.bypassedLocked(nil)
+	n.changedAroundPagesLocked()
 	n.accountLocked()
 }
 
@@ -162,8 +160,8 @@ func (n *inode) learn(c *file.Content) {
 		return
 	}
 	n.noteMoveLocked(c.Attr)
-	n.noteCompactionLocked(c.Attr)
-	n.last, n.content, n.pageEnd = c.Attr, c, c.To
+	n.setLastLocked(c.Attr)
+	n.content, n.pageEnd = c, c.To
 	if c.From == 0 && c.To >= c.Attr.Size || c.From > 0 && c.Few {
 		n.pageEnd = 0
 	}
@@ -181,8 +179,7 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 		a = n.last // an answer that was overtaken by a commit of ours
 	} else {
 		n.noteMoveLocked(a)
-		n.noteCompactionLocked(a)
-		n.last = a
+		n.setLastLocked(a)
 	}
 	if a.Version == n.order.baseAttr.Version { // the same bytes; a later compaction is recognized by this ctime
 		n.order.baseAttr = a
@@ -327,7 +324,7 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 		if set.Size != nil {
 			n.trackOwnLocked(a)
 		}
-		n.last = a
+		n.setLastLocked(a)
 		if n.content != nil && n.content.Attr.Version != a.Version {
 			n.content = nil
 		}

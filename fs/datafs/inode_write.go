@@ -7,16 +7,23 @@ import (
 	"missingos/srv/dc"
 )
 
+// A placement says where a write goes.
+type placement struct {
+	off       int64
+	appending bool
+	applied   bool // the writer's kernel applies it to its own pages
+}
+
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
 func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
 	defer n.beginWrite()()
-	return n.writeFrom(ctx, who, h, appending, off, func() ([]byte, error) { return p, nil })
+	return n.writeFrom(ctx, who, h, placement{off: off, appending: appending}, func() ([]byte, error) { return p, nil })
 }
 
 // writeFrom is write for bytes that depend on the file's state. Nobody else writes to the file between the last call of
 // prepare and the write of what it gave. The caller has called beginWrite.
 func (n *inode) writeFrom(
-	ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, prepare func() ([]byte, error),
+	ctx context.Context, who dc.Principal, h *handle, at placement, prepare func() ([]byte, error),
 ) error {
 	fence, waited := h.condition(), false
 	for {
@@ -38,7 +45,7 @@ func (n *inode) writeFrom(
 			n.taking.Lock()
 			defer n.taking.Unlock()
 			p, err := prepare()
-			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, appending, off, p))
+			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, at, p))
 			return err
 		})
 		if err != nil {
@@ -73,7 +80,7 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 
 // take buffers p, or says no: something must be published first, h has become stale, or the grant buffer is over.
 func (n *inode) take(
-	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, appending bool, off int64, p []byte,
+	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, at placement, p []byte,
 ) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -86,7 +93,8 @@ func (n *inode) take(
 	if !n.joinsLocked(who, h) {
 		return false
 	}
-	if appending {
+	grows := at.appending || at.off+int64(len(p)) > max(n.last.Size, n.dirty.end(), n.flushing.end())
+	if at.appending {
 		if !n.dirty.empty() || !n.flushing.empty() || len(n.tail) > 0 && len(n.tail)+len(p) > maxTail {
 			return false
 		}
@@ -96,14 +104,12 @@ func (n *inode) take(
 			return false
 		}
 		blocks := n.dirty.bytes / dc.MaxBlockBytes
-		if n.dirty.write(off, p); n.dirty.bytes/dc.MaxBlockBytes > blocks {
+		if n.dirty.write(at.off, p); n.dirty.bytes/dc.MaxBlockBytes > blocks {
 			n.sendEarlyLocked()
 		}
 	}
-	if h.direct {
-		n.bypassedLocked(nil)
-	} else {
-		n.bypassedLocked(h.view)
+	if n.pages.Changed(h.pages, at.applied, grows) {
+		n.recordPagesLocked()
 	}
 	now := time.Now()
 	if n.counted == 0 {

@@ -34,7 +34,7 @@ func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.
 	if err := f.checkFormerHolders(ctx, file.Ino(in.NodeId)); err != nil {
 		return f.status(ctx, err)
 	}
-	l, found, err := f.cfg.Service.Conflict(ctx, lockOf(in))
+	l, found, err := f.testLock(ctx, in)
 	out.Lk = fuse.FileLock{Typ: unix.F_UNLCK}
 	if found {
 		out.Lk = fuse.FileLock{Start: l.Start, End: l.End, Typ: unix.F_RDLCK, Pid: l.PID}
@@ -111,14 +111,24 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	n.setOwner(n.allOf(l.Owner, l.Flock), h)
 	<-n.locking
 	had := f.cfg.Service.Holds(l)
+	if !had {
+		end, err := h.beginPresence(ctx, in.Pid, l)
+		if err != nil {
+			return f.status(ctx, err)
+		}
+		defer end()
+	}
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
 		return f.status(ctx, err)
 	}
 	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
 	err = n.refresh(ctx)
-	if p := n.pagesIn(f); err == nil && p != nil {
-		err = p.catchUp(ctx)
+	if err == nil && !had {
+		err = h.checkPresence(ctx, in.Pid, l)
+	}
+	if err == nil {
+		err = h.pagesAfterLock(ctx, in.Pid)
 	}
 	if err == nil {
 		_, err = h.guard(ctx)
@@ -177,6 +187,9 @@ func (n *inode) unlockHandle(ctx context.Context, h *handle) (err error) {
 // work. The caller has n.locking.
 func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
 	defer n.setOwner(all, nil)
+	if h := n.owners[all]; h != nil {
+		h.leaveDatabase(ctx, all)
+	}
 	if !n.fs.cfg.Service.Holds(all) {
 		return nil
 	}

@@ -58,7 +58,7 @@ func (f *FS) checkFormerHolders(ctx context.Context, ino file.Ino) error {
 	if len(former) == 0 && !f.own.staleMappers.has(ino) {
 		return nil
 	}
-	if !f.mayBeMapped(ctx, ino) {
+	if mapped, err := mappedFiles(context.WithoutCancel(ctx), true); err == nil && !mapped[ino] {
 		f.own.staleMappers.forget(ino)
 		for _, h := range former {
 			h.unmapped.Store(true)
@@ -88,20 +88,6 @@ func (n *inode) formerHolders() (former []*handle) {
 		}
 	}
 	return former
-}
-
-// mayBeMapped gives up after dc.OpTimeout, since a stuck process can block the readers of its files in /proc.
-func (f *FS) mayBeMapped(ctx context.Context, ino file.Ino) bool {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
-	defer cancel()
-	mapped := make(chan bool, 1)
-	f.done.Go(func() { mapped <- sharedMappings()[ino] })
-	select {
-	case is := <-mapped:
-		return is
-	case <-ctx.Done():
-		return true
-	}
 }
 
 // noteOutcome remembers that a try for an exclusive range has failed, and not because of a holder or a signal.

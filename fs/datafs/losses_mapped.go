@@ -1,12 +1,8 @@
 package datafs
 
 import (
+	"context"
 	"errors"
-	"os"
-	"path/filepath"
-	"regexp"
-	"strconv"
-	"strings"
 
 	"missingos/fs/datafs/internal/marks"
 	"missingos/srv/dc/file"
@@ -91,7 +87,10 @@ func (l *losses) eachUnmapped(fn func(marks.Slot, *mappableFile)) {
 	if none {
 		return
 	}
-	mapped := sharedMappings()
+	mapped, err := mappedFiles(context.Background(), true)
+	if err != nil { // any may be mapped
+		return
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for slot, m := range l.mappable {
@@ -99,27 +98,4 @@ func (l *losses) eachUnmapped(fn func(marks.Slot, *mappableFile)) {
 			fn(slot, m)
 		}
 	}
-}
-
-var (
-	// sharedMapping finds the inode and path in a line of proc_pid_maps(5). A FUSE mount has the major number 0.
-	sharedMapping = regexp.MustCompile(`^\S+ ...s \S+ 00:\S+ (\d+) +(.*)`)
-	// sharedMemory has that number too.
-	sharedMemory = regexp.MustCompile(`^(/dev/|/SYSV|/memfd:|[^/])`)
-)
-
-// sharedMappings gives the inode numbers that are mapped shared. Some may be of other file systems.
-func sharedMappings() map[file.Ino]bool {
-	inos := map[file.Ino]bool{}
-	lists, _ := filepath.Glob("/proc/[0-9]*/maps")
-	for _, list := range lists {
-		text, _ := os.ReadFile(list)
-		for line := range strings.Lines(string(text)) {
-			if m := sharedMapping.FindStringSubmatch(line); m != nil && !sharedMemory.MatchString(m[2]) {
-				ino, _ := strconv.ParseUint(m[1], 10, 64)
-				inos[file.Ino(ino)] = true
-			}
-		}
-	}
-	return inos
 }

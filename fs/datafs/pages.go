@@ -2,244 +2,227 @@ package datafs
 
 import (
 	"context"
-	"errors"
 	"os"
-	"runtime"
-	"strconv"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/internal/selfcall"
-	"missingos/srv/dc"
+	"missingos/fs/datafs/internal/kernelcache"
+	"missingos/fs/datafs/internal/pagecache"
 	"missingos/srv/dc/file"
 )
 
-// A pageDropper has the kernel drop its pages of a file, by opening the file through the mount (see [FS.Open]).
+// Package pagecache decides when the kernel's pages must go. This file reports opens, reads and writes to it, and
+// pages_drop.go carries out the drops.
+
+// connPages is what the kernel of one connection may have cached of an open file.
+type connPages = pagecache.Conn[*FS]
+
+// pageUse says how the handle uses the pages.
+func (h *handle) pageUse() pagecache.Handle {
+	return pagecache.Handle{
+		Cached: h.isCached(), Bypasses: h.direct, Writes: h.writable, Maps: h.flags&unix.O_ACCMODE == unix.O_RDWR,
+	}
+}
+
+// openPagesLocked comes before the first request on a handle.
+func (h *handle) openPagesLocked() {
+	f, n, use := h.view, h.inode, h.pageUse()
+	h.pages = n.pages.Open(f, use, &f.twinStore)
+	_, marked := f.task.Load().inheritedVersion(n.ino)
+	if marked || h.isInherited() && (use.Cached || use.Maps && !f.guest) {
+		n.inheritPagesLocked(h.pages, 0)
+	}
+	if use.Cached {
+		if n.cachedHandles == nil {
+			n.cachedHandles = map[*handle]struct{}{}
+		}
+		n.cachedHandles[h] = struct{}{}
+	}
+	n.recordPagesLocked()
+}
+
+// closePages follows the last one.
+func (h *handle) closePages() {
+	h.inode.mu.Lock()
+	defer h.inode.mu.Unlock()
+	delete(h.inode.cachedHandles, h)
+	h.pages.Close(h.pageUse())
+}
+
+// reachesPages tells whether the daemon can open files through the connection, and so drop their pages.
+func (f *FS) reachesPages() bool { return !f.guest || f.pages.root != "" && os.Geteuid() == 0 }
+
+// usesPages comes before the kernel gets pages through a handle, or may keep them for it. From then on this node hears
+// of other nodes' changes, and the next daemon knows of the pages.
+func (h *handle) usesPages(ctx context.Context) {
+	f, n := h.view, h.inode
+	h.record(recordedPages)
+	n.claimPages(ctx, h.by)
+	if f.guest {
+		if err := h.task.readsPages(n.ino, n.attr().Version); err != nil {
+			f.cfg.Log.Warn("cannot record that a task has pages of a file", "inode", uint64(n.ino), "err", err)
+		}
+	}
+}
+
+// keepPages completes an open that found a. It lets the kernel keep its pages, if they are known to be right.
+func (h *handle) keepPages(ctx context.Context, a file.Attr, out *fuse.OpenOut) {
+	f, program := h.view, h.flags&fmodeExec != 0
+	// Kept pages may have no twins.
+	mayKeep := !h.writable || !h.direct && !h.pages.NeedsTwins()
+	// The kernel makes no request before it maps or splices a kept page, so those need the claim now.
+	claimed := h.isCached() || mayKeep && !program && f.kernel.WasOpened(a)
+	if claimed {
+		h.usesPages(ctx)
+		a = h.inode.attr()
+	}
+	f.kernel.Opened(a)
+	if !mayKeep || !f.kernel.KeepsPages(a, f.unchanging) || !claimed && !program {
+		if a.Size >= kernelcache.KeptPagesFrom {
+			h.droppedAt.Store(new(time.Now()))
+		}
+		return
+	}
+	out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
+	if !program {
+		h.pages.Keep(a.Size)
+	}
+}
+
+// fillPages answers a read into the kernel's pages, for a mapping, splice(2) or a handle that does not bypass them.
+func (h *handle) fillPages(ctx context.Context, in *fuse.ReadIn, dst []byte) (int, error) {
+	n, p, off := h.inode, h.pages, int64(in.Offset)
+	races := false
+	if h.claims == file.ClaimExec {
+		p.FillProgram()
+	} else {
+		h.usesPages(ctx)
+		races = p.Fill(pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(dst))})
+	}
+	if err := h.admitMapping(ctx, in.Pid); err != nil {
+		return 0, err
+	}
+	got, err := h.read(ctx, in, dst)
+	if err != nil {
+		return 0, err
+	}
+	p.PagesEnd(off + int64(got))
+	p.Twins.Gave(off, dst[:got], p.NeedsTwins() || p.Mappable() && (races || !n.buffersAlone()))
+	if p.Outdated() { // until its first page, nobody has told this kernel of a new size
+		n.catchUpLater(p)
+	}
+	return got, nil
+}
+
+// buffersAlone tells that the pages will be dropped before another node may write.
+func (n *inode) buffersAlone() bool {
+	modes, _, _ := n.claimed()
+	return modes&file.ClaimBuffer != 0
+}
+
+// routeOf tells what the kernel has done to its pages for a write(2).
+func (h *handle) routeOf(in *fuse.WriteIn) pagecache.Route {
+	switch {
+	case in.WriteFlags&fuse.WRITE_LOCKOWNER == 0: // only writes that bypass the cache name their lock owner
+		return pagecache.Through
+	case h.bypasses() && h.view.mapsDirect.Load() && in.Flags&(unix.O_APPEND|unix.O_DIRECT) == 0:
+		return pagecache.Removed
+	}
+	return pagecache.Around
+}
+
+// write takes the data of a write(2), and keeps the pages of all connections in step with it:
 //
-// FUSE's notification for that would be plainer, and can make the daemon unkillable. Dropping waits, deaf to signals, for pages that are being read. If the daemon
-// is killed then, those reads end only when /dev/fuse is closed, and the waiting thread keeps it open. So it is done by a thread with a table of
-// descriptors of its own, which does not have /dev/fuse. That thread alone finds files by their numbers, under pagesName.
-type pageDropper struct {
-	mountThread
-	root string // where the connection is mounted
-
-	start sync.Once
-	life  context.Context // nil if it was closed before its start
-	stop  context.CancelFunc
-
-	probe     sync.Once // see canDropPages
-	reachable bool
-}
-
-// A mountThread makes system calls on the daemon's own mount, one at a time, without holding /dev/fuse. With
-// Config.Shim it is a child process, which is started for the first call.
-type mountThread struct {
-	thread atomic.Uint32 // 0 while there is none
-	busy   atomic.Bool
-	calls  chan mountCall
-}
-
-// is tells whether a request comes from the thread.
-func (t *mountThread) is(thread uint32) bool { return thread != 0 && thread == t.thread.Load() }
-
-// CallsMount tells whether the daemon waits for a call of its own on this connection, which must then be served.
-func (f *FS) CallsMount() bool { return f.pages.busy.Load() || !f.guest && f.walker.busy.Load() }
-
-type mountCall struct {
-	call selfcall.Call
-	done chan error
-}
-
-const pagesName = ".dc-pages-"
-
-// startThread starts t, which ends with ctx.
-func (f *FS) startThread(ctx context.Context, t *mountThread) {
-	ready := make(chan struct{})
-	t.calls = make(chan mountCall)
-	if f.cfg.Shim != nil && len(*f.cfg.Shim) > 0 {
-		f.done.Go(func() { f.forwardCalls(ctx, t) })
-		return
+//  1. Other connections write back what they have stored, since that came first.
+//  2. The write is buffered, and counts against all pages that the kernel does not apply it to.
+//  3. Those pages are dropped before it returns.
+func (h *handle) write(ctx context.Context, in *fuse.WriteIn, data []byte) error {
+	n, p, off, route := h.inode, h.pages, int64(in.Offset), h.routeOf(in)
+	use := pagecache.Use{Thread: in.Pid, From: off, To: off + int64(len(data))}
+	through := route == pagecache.Through
+	if through && h.view.guest {
+		h.usesPages(ctx)
+	} else if through { // a record would slow down each new file
+		n.claimPages(ctx, h.by)
 	}
-	f.done.Go(func() { f.serveCalls(ctx, t, ready) })
-	<-ready
-}
+	applied, raced := p.BeginWrite(use, route)
+	if raced && through { // without twins, a store to a page that lacks the write would undo it
+		n.makeTwins(ctx, p, use.From, use.To)
+	}
 
-// forwardCalls has a child process make the calls, and replaces one that has ended.
-func (f *FS) forwardCalls(ctx context.Context, t *mountThread) {
-	var child *selfcall.Process
-	stop := func() {
-		if child != nil {
-			f.door.Disown(t.thread.Swap(0))
-			child.Stop()
-			child = nil
-		}
-	}
-	defer stop()
-	forward := func(call selfcall.Call) (err error) {
-		if child == nil {
-			if child, err = selfcall.Start(*f.cfg.Shim); err != nil {
-				return err
-			}
-			f.door.Own(child.Thread())
-			t.thread.Store(child.Thread())
-		}
-		t.busy.Store(true)
-		defer t.busy.Store(false)
-		if err = child.Do(ctx, call); err != nil && !errors.As(err, new(unix.Errno)) {
-			stop()
-		}
-		return err
-	}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case c := <-t.calls:
-			err := forward(c.call)
-			if child == nil && ctx.Err() == nil { // it was killed
-				err = forward(c.call)
-			}
-			c.done <- err
-		}
-	}
-}
+	n.collectStores(ctx, p)
+	err := h.buffer(ctx, in, data, route, applied)
+	n.updateOthers(ctx, p)
 
-// serveCalls is the thread. It closes ready when it has begun.
-func (f *FS) serveCalls(ctx context.Context, t *mountThread, ready chan struct{}) {
-	runtime.LockOSThread()              // never unlocked: the thread ends with the goroutine
-	if unix.Gettid() == unix.Getpid() { // but for the first, which is also what /proc/self shows: it is kept busy until another is found
-		f.done.Go(func() { f.serveCalls(ctx, t, ready) })
-		<-ready
-		runtime.UnlockOSThread()
-		return
+	raced = applied && p.EndWrite()
+	if raced {
+		n.recordPages()
 	}
-	if err := leaveDescriptors(); err != nil {
-		f.cfg.Log.Warn("if this daemon is killed while files are locked, its mount may need umount -f", "err", err)
-	}
-	t.thread.Store(uint32(unix.Gettid()))
-	f.door.Own(t.thread.Load())
-	close(ready)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case call := <-t.calls:
-			t.busy.Store(true)
-			fd, err := call.call.Open()
-			t.busy.Store(false)
-			call.done <- err // before Linux 5.16, a close waits for the inode's lock, which the caller may hold
-			if err == nil {
-				_ = unix.Close(fd)
-			}
-		}
-	}
-}
-
-// open blocks until the thread has opened a file, or ctx ends. The thread then closes the file.
-func (t *mountThread) open(ctx context.Context, do selfcall.Call) error {
-	call := mountCall{do, make(chan error, 1)}
-	select {
-	case t.calls <- call:
-	case <-ctx.Done():
-	}
-	select {
-	case err := <-call.done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// leaveDescriptors leaves the calling thread only those descriptors that Go's runtime may use on any thread: the standard ones, and its poller's.
-func leaveDescriptors() error {
-	time.Sleep(time.Nanosecond) // the poller is made for the first timer, if not before
-	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
-		return err
-	}
-	const dir = "/proc/thread-self/fd/"
-	entries, err := os.ReadDir(dir)
-	for _, e := range entries {
-		fd, _ := strconv.Atoi(e.Name())
-		if target, err := os.Readlink(dir + e.Name()); err == nil && fd > unix.Stderr && !strings.HasPrefix(target, "anon_inode:[event") {
-			_ = unix.Close(fd)
-		}
+	switch {
+	case raced && through && use.MayHoldPage():
+		// Until the drop, a store of the bytes that the write has replaced looks like a page that lacks the write.
+		ctx, cancel := context.WithTimeout(ctx, heldPageWait)
+		defer cancel()
+		n.updateOwn(ctx, p)
+	case raced || !through:
+		n.updateOwn(ctx, p)
+	case err == nil:
+		p.Twins.Wrote(off, data, false, p.NeedsTwins())
 	}
 	return err
 }
 
-// LookupDropped answers a lookup in the connection's root, if the name is one that only the dropper finds.
-func (f *FS) LookupDropped(
-	cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut,
-) (_ fuse.Status, answered bool) {
-	number, answered := strings.CutPrefix(name, pagesName)
-	ino, err := strconv.ParseUint(number, 10, 64)
-	if !answered || err != nil || !f.pages.is(h.Pid) {
-		return fuse.ENOENT, answered
+// pagesAfterLock has a thread that has got a lock see what the last holder wrote, or stored on this node.
+func (h *handle) pagesAfterLock(ctx context.Context, thread uint32) error {
+	if err := h.admitMapping(ctx, thread); err != nil {
+		return err
 	}
-	a, st := f.statDropped(cancel, h, file.Ino(ino))
-	f.fillEntry(out, a)
-	return st, true
+	h.inode.collectStores(ctx, h.pages)
+	return h.inode.catchUp(ctx, h.pages)
 }
 
-// statDropped gives the attributes for a request of the dropper.
-func (f *FS) statDropped(cancel <-chan struct{}, h *fuse.InHeader, ino file.Ino) (file.Attr, fuse.Status) {
-	ctx, stop := f.context(cancel, h, f.patience())
-	defer stop()
-	n := f.open(ino)
-	if n != nil {
-		ctx, _ = n.asUser(ctx)
-	}
-	a, err := f.cfg.Service.Stat(ctx, ino, 0)
-	if err == nil && n != nil {
-		a, err = n.settled(ctx, a)
-		if p := n.pagesIn(f); p != nil && p.withholds() {
-			f.kernel.Discard(ino)
-			return a, f.status(ctx, err)
-		}
-	}
-	if err == nil {
-		f.kernel.Told(h.Pid, a)
-	}
-	return a, f.status(ctx, err)
-}
-
-// dropPagesOf blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel
-// may wait for.
-func (f *FS) dropPagesOf(ctx context.Context, ino file.Ino) error {
-	p := &f.pages
-	p.start.Do(func() { // few tasks ever need it
-		p.life, p.stop = context.WithCancel(f.life)
-		f.startThread(p.life, &p.mountThread)
-	})
-	if p.life == nil {
-		return dropError(ino, errors.New("the connection is no longer served"))
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(p.life, cancel)()
-	err := p.open(ctx, selfcall.Call{Dir: []byte(p.root), Name: strconv.AppendUint([]byte(pagesName), uint64(ino), 10)})
-	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
-	if errors.Is(err, unix.EACCES) && os.Geteuid() != 0 {
-		return nil
-	}
-	return dropError(ino, err)
-}
-
-// close ends the dropper of a task's connection.
-func (p *pageDropper) close() {
-	if p.start.Do(func() {}); p.stop != nil {
-		p.stop()
+// beforeTruncate comes before a connection sets the file's size, for which it needs no handle.
+func (n *inode) beforeTruncate(ctx context.Context, view *FS) {
+	p := n.pages.Conn(view)
+	if len(n.pages.WithStores(p)) > 0 {
+		n.pages.Share()
+		n.collectStores(ctx, p)
 	}
 }
 
-func dropError(ino file.Ino, cause error) error {
-	if cause == nil {
-		return nil
+// truncated follows that change, which made a, and gives the attributes for its answer.
+func (n *inode) truncated(ctx context.Context, view *FS, a file.Attr) file.Attr {
+	view.task.Load().madeVersion(n.ino, a.Version)
+	p := n.pages.Conn(view)
+	if p != nil {
+		p.Twins.Zeroed(a.Size, file.MaxFileBytes)
+		p.Truncated(a.Version, a.Size)
+		n.recordPages()
 	}
-	return dc.Errorf(dc.Unavailable, "", ino.String(), "the kernel has not dropped old pages of the file: %w", cause)
+	a = view.saw(a)
+	n.updateOthers(ctx, p) // this kernel writes no page back before it has the answer
+	return a
+}
+
+// setLastLocked takes in the file's latest attributes.
+func (n *inode) setLastLocked(a file.Attr) {
+	if a.Version != n.last.Version && a.Revision().SameBytes(n.last.Revision()) { // a compaction
+		n.advancePagesLocked(n.last.Version, a.Version)
+	}
+	n.last = a
+	n.pages.Saw(a.Version)
+}
+
+// advancePagesLocked notes that two versions differ only by compactions, and by writes that were buffered here.
+func (n *inode) advancePagesLocked(from, to uint64) {
+	n.pages.Advance(from, to)
+	n.recordPagesLocked()
+}
+
+// changedAroundPagesLocked notes a change of this node that no kernel has applied to its pages.
+func (n *inode) changedAroundPagesLocked() {
+	n.pages.Changed(nil, false, true)
+	n.recordPagesLocked()
 }

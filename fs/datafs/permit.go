@@ -166,11 +166,9 @@ func (n *inode) asUser(ctx context.Context) (_ context.Context, ok bool) {
 			return dc.WithPrincipal(ctx, p), true
 		}
 	}
-	for _, pages := range n.connections {
-		for h := range pages.cached {
-			if p, ok := h.by.principal(); ok {
-				return dc.WithPrincipal(ctx, p), true
-			}
+	for h := range n.cachedHandles {
+		if p, ok := h.by.principal(); ok {
+			return dc.WithPrincipal(ctx, p), true
 		}
 	}
 	if o := n.pagedBy.Load(); o != nil {

@@ -108,6 +108,7 @@ func (h *handle) beforeChange(ctx context.Context, in *fuse.InHeader) error {
 	if err := h.view.keepOrder(ctx, h.inode); err != nil {
 		return err
 	}
+	h.inode.collectStores(ctx, h.pages)
 	keepsSetID := !h.view.guest && hasFSETID(in)
 	return h.inode.underClaim(ctx, func(uint64) error { return h.inode.dropPrivileges(ctx, keepsSetID) })
 }

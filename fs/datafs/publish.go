@@ -266,7 +266,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		n.writers[0].task.madeVersion(n.ino, attr.Version)
 	}
 	if attr.Version >= n.last.Version {
-		n.last = attr
+		n.setLastLocked(attr)
 	}
 	for _, l := range commit.Blocks {
 		if len(l.Nodes) == 1 || l.Layout.Replicas() == 1 {

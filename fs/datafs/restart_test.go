@@ -380,24 +380,36 @@ func TestAPageThatTwoNodesChangeOverACrashIsReported(t *testing.T) {
 }
 
 func TestATasksPageDoesNotUndoAnotherWriteAfterACrash(t *testing.T) {
-	n := newRestartingNode(t)
-	task, size := n.runTask(t), os.Getpagesize()
-	rest := strings.Repeat(".", size-2)
-	write(t, n.other+"/f", strings.Repeat(".", 3*size))
-	ask := child(t, storePath+"="+task.data+"/f")
-	ask("0 sync")
-	ask(fmt.Sprint(1, size, 2*size))
-	n.crash(t, n.changeLeader) // so that the leader knows nothing of the task's own change
-	wantAnswer(t, ask("sync"), "<nil>")
-
-	ask(fmt.Sprint(size + 1))
-	n.crash(t, func() { writeAt(t, n.other+"/f", "B", int64(2*size+1)) })
-	wantAnswer(t, ask("sync"), "<nil>")
-	if answer := ask(fmt.Sprint(2*size+2, " sync")); strings.Contains(answer, "<nil>") {
-		t.Errorf("the mapping process says %q, want an error", answer)
+	size := os.Getpagesize()
+	rest := strings.Repeat(".", size-3)
+	for _, tt := range []struct {
+		name    string
+		at      int // where another node writes; 0: the leader changes, and so knows nothing of the task's own change
+		refused bool
+		want    string
+	}{
+		{"no other write", 0, false, "SS." + rest + "..."},
+		{"a write to another page", size, false, "SS." + rest + "B.."},
+		{"a write to the same page", 2, true, "S.B" + rest + "..."},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			n := newRestartingNode(t)
+			task, meanwhile := n.runTask(t), n.changeLeader
+			if tt.at != 0 {
+				meanwhile = func() { writeAt(t, n.other+"/f", "B", int64(tt.at)) }
+			}
+			write(t, n.other+"/f", strings.Repeat(".", size+3))
+			ask := child(t, storePath+"="+task.data+"/f")
+			ask("0 sync")
+			ask("1")
+			n.crash(t, meanwhile)
+			if answer := ask("sync"); strings.Contains(answer, "<nil>") == tt.refused {
+				t.Errorf("the mapping process says %q; refused: %t", answer, tt.refused)
+			}
+			wantContent(t, n.other+"/f", tt.want)
+			n.wantLost(t, task.guest.Attempt, false)
+		})
 	}
-	wantContent(t, n.other+"/f", "SS"+rest+"SS"+rest+"SB"+rest)
-	n.wantLost(t, task.guest.Attempt, false)
 }
 
 // The files that are saved after the big one get checksums. The order varies, so there are several.

@@ -28,9 +28,8 @@ type inodeRestart struct {
 	loading  chan struct{} // holds a token while load runs
 
 	// Under inode.mu.
-	earliest    *handle // the oldest resumed handle of the node's own mount, or nil
-	ownMappable bool    // it has been opened for reading and writing on the node's own mount
-	recorded    uint64  // 1 + the version in its record; 0: it has none
+	earliest *handle // the oldest resumed handle of the node's own mount, or nil
+	recorded uint64  // 1 + the version in its record; 0: it has none
 }
 
 // Resume comes after Attach and before the first request. state is what [FS.Suspend] has returned in the previous
@@ -65,6 +64,9 @@ func (f *FS) Resume(state json.RawMessage, done func()) {
 	if !f.guest {
 		replaced()
 		f.expectTasks(handles)
+	}
+	if inos := f.task.Load().inheritedFiles(); !planned && len(inos) > 0 {
+		f.done.Go(func() { f.dropInheritedPages(inos) })
 	}
 	if len(handles)+len(f.stale) == 0 {
 		done()
@@ -109,20 +111,19 @@ func (f *FS) resumeFiles(service Resumer, saved *savedState) (handles []resumedH
 		}
 		service.Opened(s.Ino)
 		n := f.acquire(&file.Content{Attr: file.Attr{Ino: s.Ino}})
-		if inodes[s.Ino] == nil {
+		first := inodes[s.Ino] == nil
+		if first {
 			inodes[s.Ino] = n
-			n.resume(f, files[s.Ino])
+			n.resume(files[s.Ino])
 		}
-		if !f.guest && (s.Paging || s.Flags&fmodeExec != 0 || s.Flags&unix.O_ACCMODE == unix.O_RDWR) {
-			n.inheritPages(files[s.Ino].Paged)
-		}
-		handles = append(handles, resumedHandle{f.resumeHandle(n, s), &saved.Handles[i]})
+		h := f.resumeHandle(n, s)
+		h.resumePages(s, files[s.Ino], first)
+		handles = append(handles, resumedHandle{h, &saved.Handles[i]})
 	}
 	return handles
 }
 
-func (n *inode) resume(view *FS, s savedFile) {
-	n.resumeTwins(view, s.Pages)
+func (n *inode) resume(s savedFile) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nameless = n.nameless || s.Nameless
@@ -148,12 +149,6 @@ func (f *FS) resumeHandle(n *inode, s savedHandle) *handle {
 	}
 	if f.addHandle(h); h.claims != 0 {
 		n.use(h, true)
-	}
-	if s.Paging && !f.guest || h.pages != nil {
-		h.record(recordedPages)
-		n.pagedBy.Store(h.by)
-		n.paging.Store(true)
-		n.inUse.Or(uint32(file.ClaimCache))
 	}
 	if s.Tied {
 		f.mu.Lock()
@@ -269,7 +264,7 @@ func (h *handle) load() error {
 			"waited for the file to be opened again: %w", ctx.Err())
 	}
 	if !n.unloaded.Load() {
-		if f.guest && n.pagesIn(f) != nil { // it was loaded for another connection
+		if f.guest && h.pages.Outdated() { // it was loaded for another connection
 			f.blocks.background(n.followChange)
 		}
 		return nil
@@ -293,17 +288,17 @@ func (h *handle) load() error {
 			n.locked.Store(true)
 			n.mu.Lock()
 			n.forfeitLocked()
-			n.paged = 0
+			earliest.pages.Inherit(0)
 			n.mu.Unlock()
 		} else if err != nil {
 			return err
 		}
 	}
-	behind, err := n.checkPages(ctx, c.Attr.Version)
-	if err != nil {
+	if err := n.checkPages(ctx, c.Attr.Version); err != nil {
 		return err
 	}
-	if n.unloaded.Store(false); behind || len(n.allPages()) > 1 {
+	n.unloaded.Store(false)
+	if len(n.pages.Outdated(nil)) > 0 {
 		f.blocks.background(n.followChange)
 	}
 	return nil
@@ -313,11 +308,9 @@ func (h *handle) load() error {
 // another node writes.
 func (n *inode) claimAgain(ctx context.Context) error {
 	want := file.Claim(n.inUse.Load())
-	n.mu.Lock()
-	if n.ownMappable {
+	if p := n.pages.Conn(n.fs.own); p != nil && p.Mappable() {
 		want |= file.ClaimBuffer
 	}
-	n.mu.Unlock()
 	if want == 0 || n.fs.claims == nil {
 		return nil
 	}

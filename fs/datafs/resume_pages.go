@@ -1,10 +1,14 @@
 package datafs
 
 import (
-	"bytes"
 	"context"
+	"errors"
 
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // maxSavedTwins is how many twins of a connection the next daemon gets. Of the others it gets checksums.
@@ -17,106 +21,101 @@ type savedPage struct {
 	Sum  uint64 `json:",omitempty"`
 }
 
-func (t *twins) save(view *FS, room *int) (pages []savedPage) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for first, run := range t.sums {
-		for i, sum := range run.sums {
-			k := pageKey{view, first.off + int64(i)*pageBytes}
-			if first.view == view && sum != 0 && t.pages[k] == nil {
-				pages = append(pages, savedPage{Off: k.off, Sum: sum})
-			}
-		}
-	}
-	for k, tw := range t.pages {
-		switch {
-		case k.view != view:
-		case *room > 0:
-			*room--
-			pages = append(pages, savedPage{Off: k.off, Twin: bytes.Clone(bytes.TrimRight(tw.data, "\x00"))})
-		default:
-			pages = append(pages, savedPage{Off: k.off, Sum: sumOf(tw.data)})
-		}
-	}
-	return pages
-}
+// pagesRecord is the id of the record that tells what the pages of a file are based on. No handle has that number.
+func pagesRecord(ino file.Ino) uint64 { return uint64(ino) | 1<<63 }
 
-func (n *inode) resumeTwins(view *FS, pages []savedPage) {
-	n.twins.mu.Lock()
-	defer n.twins.mu.Unlock()
-	for _, p := range pages {
-		k := pageKey{view, p.Off}
-		if p.Sum != 0 {
-			n.twins.setSumLocked(k, p.Sum)
-		} else if tw := n.twinLocked(k, true); tw != nil {
-			copy(tw.data, p.Twin)
-		} else {
-			n.twins.setSumLocked(k, sumOf(p.Twin))
-		}
-	}
-}
-
-// inheritedPages are those that an earlier daemon has given a kernel. One without a twin or a checksum can be written
-// back only if nobody else has changed that part of the file since.
-type inheritedPages struct {
-	known   bool
-	changed []file.Range
-}
-
-func (p *inheritedPages) mayLack(page run) bool {
-	return p != nil && (!p.known || overlapsAny(p.changed, page))
-}
-
-// pagedVersionLocked gives a version of the file of which the pages of the node's own mount lack nothing, or 0.
-func (n *inode) pagedVersionLocked() uint64 {
-	if count, dropped := n.missed.counts(); count != dropped {
-		return 0
-	}
-	return n.paged
-}
-
-// inheritPages notes that the kernel may have pages as of a version, or with 0 of any.
-func (n *inode) inheritPages(version uint64) {
-	n.twins.mu.Lock()
-	n.twins.inherited = &inheritedPages{}
-	n.twins.mu.Unlock()
+func (n *inode) recordPages() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.paged = version
-	n.unloaded.Store(true)
+	n.recordPagesLocked()
 }
 
-// checkPages compares the inherited pages with the file's present version, and tells whether they must be dropped.
-func (n *inode) checkPages(ctx context.Context, version uint64) (behind bool, err error) {
-	n.twins.mu.Lock()
-	unchecked := n.twins.inherited
-	n.twins.mu.Unlock()
-	n.mu.Lock()
-	switch {
-	case unchecked == nil && n.paged == 0:
-		n.paged = version
-	case unchecked != nil && n.paged > version: // write-back has lost it
-		n.paged = 0
-	}
-	paged, mappable := n.paged, n.ownMappable
-	n.mu.Unlock()
-	if unchecked == nil {
-		return false, nil
-	}
-	var checked *inheritedPages
-	if behind = paged != version; behind {
-		n.shared.Store(true) // pages that are read from now on get twins
-		checked = &inheritedPages{}
-	}
-	if log, ok := n.fs.cfg.Service.(WriteLog); ok && behind && mappable && paged != 0 {
-		if checked.changed, checked.known, err = log.Written(ctx, n.ino, paged, version); err != nil {
-			return false, err
+// recordPagesLocked tells the next daemon of which version the pages that may be stored to lack nothing. A version that
+// is too low only causes needless doubt.
+func (n *inode) recordPagesLocked() {
+	for _, p := range n.pages.Conns() {
+		switch version := p.Version(); {
+		case !p.Mappable():
+		case p.Key.guest && version != 0:
+			p.Key.task.Load().pagesHave(n.ino, version)
+		case p.Key.ownRecords() != nil && n.recorded != version+1:
+			putRecord(n.fs.records, pagesRecord(n.ino), savedState{Files: []savedFile{{Ino: n.ino, Paged: version}}})
+			n.recorded = version + 1
 		}
 	}
-	n.twins.mu.Lock()
-	defer n.twins.mu.Unlock()
-	if n.twins.inherited == unchecked {
-		n.twins.inherited = checked
+}
+
+func (n *inode) forgetPagesRecord() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.recorded != 0 {
+		n.fs.records.Remove(pagesRecord(n.ino))
 	}
-	return behind, nil
+}
+
+// inheritPagesLocked notes that the kernel may have pages as of a version, or with 0 of any. A task's mark says what
+// its pages may lack, and for the node's own mount checkPages finds that out.
+func (n *inode) inheritPagesLocked(p *connPages, version uint64) {
+	p.Inherit(version)
+	if !p.Key.guest {
+		p.Twins.ReplaceDoubt(p.Twins.Doubt(), &twins.Doubt{})
+		n.unloaded.Store(true)
+	}
+}
+
+// resumePages takes in what an earlier daemon has said of a handle's pages. first is true for one handle of each file.
+func (h *handle) resumePages(s savedHandle, of savedFile, first bool) {
+	f, n := h.view, h.inode
+	if first {
+		for _, page := range of.Pages {
+			h.pages.Twins.Restore(twins.Page(page))
+		}
+	}
+	n.mu.Lock()
+	if !f.guest && (s.Paging || h.isCached() || s.Flags&fmodeExec != 0 || h.pageUse().Maps) {
+		n.inheritPagesLocked(h.pages, of.Paged)
+		n.recordPagesLocked()
+	}
+	n.mu.Unlock()
+	if s.Paging && !f.guest || h.isCached() || f.guest && h.pages.Follows() {
+		h.record(recordedPages)
+		n.pagedBy.Store(h.by)
+		n.paging.Store(true)
+		n.inUse.Or(uint32(file.ClaimCache))
+	}
+}
+
+// checkPages compares the inherited pages of the node's own mount with the file's present version.
+func (n *inode) checkPages(ctx context.Context, version uint64) (err error) {
+	for _, p := range n.pages.Conns() {
+		p.Loaded(version)
+	}
+	p := n.pages.Conn(n.fs.own)
+	if p == nil {
+		return nil
+	}
+	unchecked, paged := p.Twins.Doubt(), p.Version()
+	if unchecked == nil || paged == version {
+		p.Twins.ReplaceDoubt(unchecked, nil)
+		return nil
+	}
+	n.pages.Share() // pages that are read from now on get twins
+	checked := &twins.Doubt{}
+	if log, ok := n.fs.cfg.Service.(WriteLog); ok && p.Mappable() && paged != 0 {
+		if checked.Changed, checked.Known, err = log.Written(ctx, n.ino, paged, version); err != nil {
+			return err
+		}
+	}
+	p.Twins.ReplaceDoubt(unchecked, checked)
+	return nil
+}
+
+// dropInheritedPages is for a task's connection after a crash. A handle that is only mapped or spliced from makes no
+// request, so nothing else would tell this daemon to keep its pages current.
+func (f *FS) dropInheritedPages(inos []file.Ino) {
+	for _, ino := range inos {
+		// EIO says that no leader answers. After other errors, the file or the task is gone.
+		for errors.Is(f.dropPagesOf(f.life, ino), unix.EIO) && retry.Sleep(f.life, reclaimLook) {
+		}
+	}
 }

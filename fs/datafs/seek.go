@@ -24,7 +24,11 @@ func (f *FS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut)
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	off, err := h.inode.seek(dc.WithFence(ctx, h.condition()), int64(in.Offset), in.Whence == unix.SEEK_DATA)
+	seek := h.inode.seek
+	if !h.inode.collectStores(ctx, nil) { // a store through a mapping may have filled any hole
+		seek = h.inode.seekWithoutHoles
+	}
+	off, err := seek(dc.WithFence(ctx, h.condition()), int64(in.Offset), in.Whence == unix.SEEK_DATA)
 	if err != nil {
 		return f.status(ctx, err)
 	}
@@ -47,6 +51,16 @@ func (n *inode) seek(ctx context.Context, off int64, data bool) (int64, error) {
 		}
 		return v.content, nil
 	}, off, data)
+}
+
+// seekWithoutHoles is seek that takes the whole file for data, as lseek(2) allows.
+func (n *inode) seekWithoutHoles(ctx context.Context, off int64, data bool) (int64, error) {
+	if err := n.refresh(ctx); err != nil {
+		return 0, err
+	}
+	a := n.saw(n.attr())
+	whole := &file.Content{Attr: a, To: a.Size, Extents: []file.Extent{{Len: a.Size}}}
+	return seekIn(ctx, n.ino, func(context.Context, int64) (*file.Content, error) { return whole, nil }, off, data)
 }
 
 // seekIn is seek in committed content, of which contentAt gives the page at an offset.

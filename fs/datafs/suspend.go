@@ -1,7 +1,6 @@
 package datafs
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -10,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"missingos/fs/datafs/internal/twins"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -30,7 +30,7 @@ type savedState struct {
 
 type savedFile struct {
 	Ino      file.Ino
-	Paged    uint64      `json:",omitempty"` // see inode.pagedVersionLocked
+	Paged    uint64      `json:",omitempty"` // see pagecache.Conn.Version
 	Pages    []savedPage `json:",omitempty"`
 	Nameless bool        `json:",omitempty"`
 	// Of a file in the trash: see inodeQuotas.
@@ -113,18 +113,19 @@ func (f *FS) PrepareRestart(ctx context.Context) {
 	f.mu.Lock()
 	files := slices.Collect(maps.Values(f.inodes))
 	f.mu.Unlock()
-	if files = slices.DeleteFunc(files, func(n *inode) bool { return !n.mappable.Load() }); len(files) == 0 {
+	if files = slices.DeleteFunc(files, func(n *inode) bool { return !n.pages.Mappable() }); len(files) == 0 {
 		return
 	}
-	mapped, room := sharedMappings(), int64(maxTwinBytes)
+	mapped, _ := mappedFiles(ctx, true) // or all are left alone
+	room := int64(twins.MaxHeapBytes)
 	for _, n := range files {
 		size := n.attr().Size
 		if !mapped[n.ino] || size > room || ctx.Err() != nil {
 			continue
 		}
 		room -= size
-		n.shared.Store(true)
-		if err := cmp.Or(n.catchUp(ctx), n.dropAllPages(ctx)); err != nil {
+		n.pages.Share()
+		if err := n.dropAllPages(ctx); err != nil {
 			f.cfg.Log.Warn("cannot write a mapped file back before the restart", "inode", uint64(n.ino), "err", err)
 		}
 	}
@@ -157,7 +158,7 @@ func (f *FS) Suspend(ctx context.Context) (json.RawMessage, error) {
 	maps.Copy(saved.Stale, f.stale)
 	room := maxSavedTwins
 	for n, handles := range files {
-		saved.Files = append(saved.Files, n.save(f, &room))
+		saved.Files = append(saved.Files, n.save(handles[0].pages, &room))
 		for _, h := range handles {
 			s := h.save()
 			saved.Handles = append(saved.Handles, s)
@@ -188,11 +189,14 @@ func (f *FS) publishOpen(ctx context.Context, files map[*inode][]*handle) (commi
 	return f.commitDeferred(ctx) == nil
 }
 
-func (n *inode) save(view *FS, room *int) savedFile {
-	pages := n.twins.save(view, room)
+func (n *inode) save(p *connPages, room *int) savedFile {
+	var pages []savedPage
+	for _, page := range p.Twins.Save(room) {
+		pages = append(pages, savedPage(page))
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s := savedFile{Ino: n.ino, Paged: n.pagedVersionLocked(), Pages: pages, Nameless: n.nameless}
+	s := savedFile{Ino: n.ino, Paged: p.Version(), Pages: pages, Nameless: n.nameless}
 	if q := n.quotas; q.limits != q.counted {
 		s.Limits, s.Base = dc.ConvertIDs[uint64](q.limits.Dirs()), q.base
 	}

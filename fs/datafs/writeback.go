@@ -238,7 +238,7 @@ func (w bufferWriter) Claim(ctx context.Context, inos []file.Ino) error {
 		if n == nil {
 			continue
 		}
-		if open = append(open, n); n.mappable.Load() {
+		if open = append(open, n); n.pages.Mappable() {
 			mapped.Go(func() error { return w.fs.claims.Claim(ctx, ino, file.ClaimBuffer, true) })
 		}
 	}
@@ -254,9 +254,7 @@ func (w bufferWriter) Lost(inos []file.Ino) {
 			n.mu.Lock()
 			n.forfeitLocked()
 			n.last, n.content, n.tracked = file.Attr{Ino: ino}, nil, file.Revision{}
-			for _, p := range n.connections {
-				p.paged = 0
-			}
+			n.pages.Reverted()
 			n.mu.Unlock()
 		}
 		w.fs.kernels.Stir(ino)

@@ -115,7 +115,7 @@ func (n *inode) dropRefused(ctx context.Context, cause error) bool {
 	n.mu.Unlock()
 	if reported {
 		n.failTree(cause)
-		n.wroteAroundPages(nil)
+		n.afterChange(ctx, nil)
 	}
 	return reported
 }

@@ -1,4 +1,4 @@
-package datafs
+package twins
 
 import (
 	"cmp"
@@ -14,15 +14,17 @@ import (
 
 // Limits of the twins of all files of a node.
 const (
-	maxTwinBytes      = 64 * dc.MiB // in the heap
+	MaxHeapBytes      = 64 * dc.MiB // in the heap
 	maxSpillBytes     = 1 * dc.GiB  // further ones, in files on the node's disk
 	spillSegmentBytes = 16 * dc.MiB
 	spillLeavesBytes  = 4 * dc.GiB // no segment is made on a disk with less free space
 	spillRetry        = time.Second
 )
 
-// A twinStore has the memory of twins. Its lock is taken last.
-type twinStore struct {
+// A Store has the memory of twins. Its lock is taken last.
+type Store struct {
+	Dir string // on a local disk, for the twins beyond MaxHeapBytes; default: os.TempDir
+
 	mu       sync.Mutex
 	heap     int64 // bytes
 	segments []*spillSegment
@@ -35,11 +37,11 @@ type spillSegment struct {
 	free    [][]byte // pages
 }
 
-// take returns a twin of zeros, or nil if there is no room. dir is Config.SpillDir.
-func (s *twinStore) take(dir string) *twin {
+// take returns a twin of zeros, or nil if there is no room.
+func (s *Store) take() *twin {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.heap < maxTwinBytes {
+	if s.heap < MaxHeapBytes {
 		s.heap += pageBytes
 		return &twin{data: make([]byte, pageBytes)}
 	}
@@ -48,7 +50,7 @@ func (s *twinStore) take(dir string) *twin {
 		if i = len(s.segments); i == maxSpillBytes/spillSegmentBytes || time.Since(s.failed) < spillRetry {
 			return nil
 		}
-		seg, err := newSpillSegment(cmp.Or(dir, os.TempDir()))
+		seg, err := newSpillSegment(cmp.Or(s.Dir, os.TempDir()))
 		if err != nil { // checksums have to do
 			s.failed = time.Now()
 			return nil
@@ -63,7 +65,7 @@ func (s *twinStore) take(dir string) *twin {
 }
 
 // give takes a twin back, which must not be used any more.
-func (s *twinStore) give(tw *twin) {
+func (s *Store) give(tw *twin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	seg := tw.spill

@@ -1,0 +1,86 @@
+package pagecache
+
+import (
+	"testing"
+
+	"missingos/fs/datafs/internal/twins"
+)
+
+var (
+	mapper    = Handle{Writes: true, Maps: true, Bypasses: true}
+	firstPage = Use{Thread: 1, To: pageBytes}
+)
+
+func openAll(handles ...Handle) (*File[int], []*Conn[int]) {
+	f := new(File[int])
+	f.Saw(1)
+	for key, h := range handles {
+		f.Open(key, h, new(twins.Store))
+	}
+	return f, f.Conns()
+}
+
+func TestACachedHandleLearnsTheSizeAfterItsLastPageIsGone(t *testing.T) {
+	f, conns := openAll(Handle{Cached: true})
+	c := conns[0]
+	c.Fill(firstPage)
+	c.PagesEnd(10)
+	f.Saw(2)
+	for i, first := range []bool{true, false} {
+		old := c.ShowsOldPages()
+		drop := c.BeginDrop()
+		withheld := c.Withholds()
+		_, wait := c.Dropped(drop)
+		again := c.EndDrop(drop, true)
+		if old != first || withheld != first || wait != first || again != first {
+			t.Errorf("drop %d: old %t, withheld %t, wait %t, again %t; want all %t", i, old, withheld, wait, again, first)
+		}
+	}
+	if c.Outdated() || !c.NeedsCheck() {
+		t.Error("the pages should be current, and checked before each read")
+	}
+}
+
+func TestWritesDropNothingThatIsRight(t *testing.T) {
+	f, conns := openAll(mapper, Handle{Bypasses: true})
+	c := conns[0]
+	c.Fill(firstPage)
+	applied, _ := c.BeginWrite(firstPage, Removed)
+	f.Changed(c, applied, true)
+	c.EndWrite()
+	f.Advance(1, 2)
+	f.Saw(2)
+	if got := f.Outdated(nil); len(got) > 0 || c.Version() != 2 {
+		t.Errorf("%d connections are outdated, and the writer has version %d", len(got), c.Version())
+	}
+}
+
+func TestAReadRacesWithALaterRequestOfTheSameCall(t *testing.T) {
+	_, conns := openAll(mapper)
+	c := conns[0]
+	c.BeginWrite(firstPage, Removed)
+	c.Fill(Use{2, pageBytes, 2 * pageBytes})
+	first := c.EndWrite()
+	c.BeginWrite(Use{1, pageBytes, 2 * pageBytes}, Removed)
+	if second := c.EndWrite(); first || !second {
+		t.Errorf("the requests have raced: %t, %t; want only the second", first, second)
+	}
+}
+
+func TestOneConnectionAtATimeMayStore(t *testing.T) {
+	_, conns := openAll(mapper, mapper, mapper, Handle{Bypasses: true})
+	for _, c := range conns {
+		c.Fill(firstPage)
+	}
+	a, b, c, reader := conns[0], conns[1], conns[2], conns[3]
+	if a.Rival() != nil || b.Rival() != a || reader.Rival() != nil {
+		t.Error("the first should have the right, and a reader should need none")
+	}
+	if !b.TakeOver(a) || c.TakeOver(a) || a.Rival() != b {
+		t.Error("only one of two should take the right over")
+	}
+	b.Close(mapper)
+	if c.Rival() != nil {
+		t.Error("the right has outlived the last handle")
+	}
+}

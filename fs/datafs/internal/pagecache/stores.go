@@ -1,0 +1,83 @@
+package pagecache
+
+import "slices"
+
+// The kernel reports neither a mapping nor a store. All that is known is that a connection has the file open for
+// reading and writing, and has pages.
+
+// Mappable tells whether any connection may map the file for writing.
+func (f *File[K]) Mappable() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.conns, func(c *Conn[K]) bool { return c.maps > 0 })
+}
+
+// Mappable tells whether the connection may map the file for writing.
+func (c *Conn[K]) Mappable() bool {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	return c.maps > 0
+}
+
+// WithStores gives the connections other than by whose pages may have stores that the daemon has not seen. They must
+// drop their pages before by changes the file, so that an earlier store does not undo that change. by may be nil.
+func (f *File[K]) WithStores(by *Conn[K]) []*Conn[K] {
+	return f.where(func(c *Conn[K]) bool { return c != by && c.maps > 0 && c.hasPagesLocked() })
+}
+
+// Share notes a writer without a handle on this node, such as another node. It comes before WithStores.
+func (f *File[K]) Share() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.shared = true
+}
+
+// NeedsTwins tells whether pages that the kernel gets now may be written back after a write that they lack.
+func (c *Conn[K]) NeedsTwins() bool {
+	f := c.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	otherWriter := func(o *Conn[K]) bool { return o != c && o.writers > 0 }
+	return c.maps > 0 && (f.shared || c.bypassingWriters > 0 || slices.ContainsFunc(f.conns, otherWriter))
+}
+
+// FollowRemote says that pages are dropped for another node's change, until done is called.
+func (f *File[K]) FollowRemote() (done func()) {
+	count := func(change int) {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.remote += change
+	}
+	count(1)
+	return func() { count(-1) }
+}
+
+// StoresAreOlder tells that the pages which are written back now were dirty before another node's change.
+func (f *File[K]) StoresAreOlder() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.remote > 0
+}
+
+// Rival gives the connection that has the right to store through mappings, if c could want that right too. The first
+// that may map the file and gets pages has it. Whether either really maps the file is for the caller to find out.
+func (c *Conn[K]) Rival() *Conn[K] {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	if c.maps == 0 || c.file.mapper == c {
+		return nil
+	}
+	return c.file.mapper
+}
+
+// TakeOver gives c the right of a rival that does not use it. It fails if a third connection has got it meanwhile.
+// The rival must then drop its pages, so that its next mapping is noticed.
+func (c *Conn[K]) TakeOver(rival *Conn[K]) bool {
+	f := c.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mapper == rival || f.mapper == nil {
+		f.mapper = c
+	}
+	return f.mapper == c
+}

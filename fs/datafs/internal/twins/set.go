@@ -1,0 +1,239 @@
+package twins
+
+import (
+	"iter"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"missingos/srv/dc/file"
+)
+
+var pageBytes = int64(os.Getpagesize())
+
+// A Set has the twins of one file in the cache of one FUSE connection. It is safe for concurrent use.
+type Set struct {
+	store *Store
+
+	mu    sync.Mutex
+	pages map[int64]*twin // by offset
+	sums  pageSums        // of pages for whose twins there was no room
+	fills Mark
+	doubt *Doubt // nil unless the kernel has pages from an earlier daemon
+}
+
+// A Mark is a moment in the life of a Set. It counts the pages that were read or written.
+type Mark uint64
+
+// A Doubt says what the pages may lack that an earlier daemon has given the kernel. One without a twin or a checksum
+// can be written back only if nobody else has changed that part of the file since.
+type Doubt struct {
+	Known   bool // otherwise any page may have changed
+	Changed []file.Range
+}
+
+type twin struct {
+	data   []byte
+	spill  *spillSegment // that data lies in, or nil
+	filled Mark          // when the kernel last read or wrote the page
+}
+
+// A part is the bytes of a request that lie in one page.
+type part struct {
+	off  int64
+	data []byte
+}
+
+// NewSet returns an empty set whose twins are kept in store.
+func NewSet(store *Store) *Set { return &Set{store: store} }
+
+// pagesOf yields the offset of each page that p touches when it lies at off, and the part of p in that page.
+func pagesOf(off int64, p []byte) iter.Seq2[int64, part] {
+	return func(yield func(int64, part) bool) {
+		for len(p) > 0 {
+			page := off - off%pageBytes
+			n := min(int64(len(p)), page+pageBytes-off)
+			if !yield(page, part{off, p[:n]}) {
+				return
+			}
+			off, p = off+n, p[n:]
+		}
+	}
+}
+
+// Empty tells that every page can be written back whole.
+func (s *Set) Empty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.emptyLocked()
+}
+
+func (s *Set) emptyLocked() bool { return len(s.pages)+len(s.sums) == 0 && s.doubt == nil }
+
+// Gave notes that the kernel has read p, at off, into its cache. Pages without a twin get one only if that is wanted.
+func (s *Set) Gave(off int64, p []byte, wanted bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !wanted && s.emptyLocked() {
+		return
+	}
+	for page, part := range pagesOf(off, p) {
+		tw := s.twinLocked(page, wanted)
+		s.noteSumLocked(page, part, wanted && tw == nil)
+		if tw != nil {
+			rest := tw.data[part.off-page:]
+			clear(rest[copy(rest, part.data):]) // the kernel does the same at the end of the file
+		}
+	}
+}
+
+// Wrote notes that the kernel has p, at off, in its cache, and that the file has it too. mapped says that it has
+// written pages back, of which only the file's last can be short.
+func (s *Set) Wrote(off int64, p []byte, mapped, wanted bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !wanted && s.emptyLocked() {
+		return
+	}
+	for page, part := range pagesOf(off, p) {
+		whole := mapped || int64(len(part.data)) == pageBytes // the kernel keeps a whole page without ever reading it
+		tw := s.twinLocked(page, wanted && whole)
+		if whole { // see SumsAfter for the others
+			s.noteSumLocked(page, part, wanted && tw == nil)
+		}
+		if tw != nil {
+			copy(tw.data[part.off-page:], part.data)
+		}
+	}
+}
+
+// Complete gives a twin to each page that has none. present is the file's bytes from off on, in whole pages.
+func (s *Set) Complete(off int64, present []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, part := range pagesOf(off, present) {
+		had := s.pages[page] != nil
+		if s.sums.get(page) != 0 {
+			continue
+		}
+		if tw := s.twinLocked(page, true); tw == nil {
+			s.noteSumLocked(page, part, true)
+		} else if !had { // either way, a drop that is under way now keeps it
+			copy(tw.data, part.data)
+		}
+	}
+}
+
+// twinLocked gives the twin of a page that the kernel has just filled. It makes one if that is wanted and allowed.
+func (s *Set) twinLocked(page int64, wanted bool) *twin {
+	tw := s.pages[page]
+	if tw == nil {
+		if !wanted {
+			return nil
+		}
+		if tw = s.store.take(); tw == nil {
+			return nil
+		}
+		if s.pages == nil {
+			s.pages = map[int64]*twin{}
+		}
+		s.pages[page] = tw
+	}
+	s.fills++
+	tw.filled = s.fills
+	return tw
+}
+
+// Zeroed notes that the kernel clears [from, to) in its pages, for a truncate or a hole.
+func (s *Set) Zeroed(from, to int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, tw := range s.pages {
+		if start, end := max(from-page, 0), min(to-page, pageBytes); start < end {
+			clear(tw.data[start:end])
+		}
+	}
+	s.sums.forgetRange(from, to)
+}
+
+// Now gives the present moment, for Dropped.
+func (s *Set) Now() Mark {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.fills
+}
+
+// Dropped notes that the kernel has none of the pages any more that it had at a moment, and frees their twins.
+func (s *Set) Dropped(at Mark) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, tw := range s.pages {
+		if tw.filled <= at {
+			s.store.give(tw)
+			delete(s.pages, page)
+		}
+	}
+	maps.DeleteFunc(s.sums, func(_ int64, run *sumRun) bool { return run.filled <= at })
+	s.doubt = nil
+}
+
+// Doubt gives what was last set, or nil if the pages have been dropped since.
+func (s *Set) Doubt() *Doubt {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.doubt
+}
+
+// ReplaceDoubt does nothing unless was is the present one.
+func (s *Set) ReplaceDoubt(was, now *Doubt) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.doubt == was {
+		s.doubt = now
+	}
+}
+
+// Covers tells whether each page that p touches at off has a twin or a checksum.
+func (s *Set) Covers(off int64, p []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page := range pagesOf(off, p) {
+		if s.pages[page] == nil && s.sums.get(page) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// Merge lays the bytes that were stored to the pages p over present, which is the file's bytes in the same place, at
+// off. older says that the stores came before what others have written since. doubt may be nil. Pages that cannot be
+// merged stay as the file has them, and their offsets are returned.
+func (s *Set) Merge(present []byte, off int64, p []byte, doubt *Doubt, older bool) (refused []int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for page, part := range pagesOf(off, p) {
+		to, tw := present[part.off-off:], s.pages[page]
+		if tw == nil {
+			sum := s.sums.get(page)
+			if sum == 0 && doubt.concerns(part) {
+				sum = unknownSum
+			}
+			if !mergeBySum(to[:len(part.data)], part.data, sum) {
+				refused = append(refused, page)
+			}
+			continue
+		}
+		for i, stored := range part.data {
+			if was := tw.data[part.off-page+int64(i)]; stored != was && (!older || to[i] == was) {
+				to[i] = stored
+			}
+		}
+	}
+	return refused
+}
+
+func (d *Doubt) concerns(p part) bool {
+	overlaps := func(r file.Range) bool { return max(r.From, p.off) < min(r.To, p.off+int64(len(p.data))) }
+	return d != nil && (!d.Known || slices.ContainsFunc(d.Changed, overlaps))
+}
