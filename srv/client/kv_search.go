@@ -65,7 +65,7 @@ func (q kvSearch) run(ctx context.Context, shares []kvShare) (hits []KVHit, _ er
 			}
 		}
 	}
-	replies, err := q.ask(ctx, shares, q.Limit, stats)
+	replies, err := q.askAtCut(ctx, shares, stats)
 	for _, r := range replies {
 		for _, hit := range r.Hits {
 			hits = append(hits, KVHit{string(hit.Key), hit.Score})
@@ -75,6 +75,27 @@ func (q kvSearch) run(ctx context.Context, shares []kvShare) (hits []KVHit, _ er
 		return cmp.Or(cmp.Compare(b.Score, a.Score), dc.CompareKeys([]byte(a.Key), []byte(b.Key)))
 	})
 	return hits[:min(len(hits), q.Limit)], err
+}
+
+// askAtCut asks for the hits in views that show each transaction whole or not at all.
+func (q kvSearch) askAtCut(
+	ctx context.Context, shares []kvShare, stats *dcpb.KVSearchStats,
+) (replies []*dcpb.KVSearchReply, _ error) {
+	err := q.kv.atCut(ctx, q.table, 0, shares, "", func(cut *kvCut) (err error) {
+		if replies, err = q.ask(ctx, shares, q.Limit, stats); err != nil {
+			return err
+		}
+		for i, r := range replies {
+			if r.Commits != nil {
+				cut.saw(shares[i].group, *r.Commits)
+			}
+		}
+		return cut.check()
+	})
+	if err != nil {
+		return nil, err
+	}
+	return replies, nil
 }
 
 func (q kvSearch) ask(

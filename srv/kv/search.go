@@ -62,17 +62,23 @@ type search struct {
 }
 
 // trySearch fills in the reply from one view. Before it chooses a position, it waits for values that are being
-// replaced, and for prepared transactions, which may have been acknowledged already.
+// replaced, and for prepared transactions, which may have been acknowledged already. A view for hits
+// has no prepared transaction at all, since another group may have applied its part.
 func (t *term) trySearch(ctx context.Context, q *search) error {
 	r := q.request
 	read := wideRead{op: opSearch, header: r.Header, table: r.Table}
 	if q.reply.Position == 0 {
 		read.wanted, read.replaced = anyKey, func(k replace.Key) bool { return k.Table == r.Table }
 	}
-	return t.viewAcknowledged(ctx, read, func(rd kv.Rows, table *kv.Table) error {
+	view := t.viewAcknowledged
+	if r.Limit > 0 {
+		view, read.wanted = t.viewSettled, anyKey
+	}
+	return view(ctx, read, func(rd kv.Rows, table *kv.Table) error {
 		if err := q.open(rd, table); err != nil {
 			return err
 		}
+		q.reply.Commits = new(table.Record.Commits)
 		if q.reply.IndexId = q.index.Spec.Id; q.reply.Position == 0 {
 			q.reply.Position = q.index.Queue.Queued
 		}
@@ -144,16 +150,24 @@ func (q *search) count(ctx context.Context, matches *text.Matches) (text.Stats, 
 // another mode.
 func (q *search) collect(ctx context.Context, matches *text.Matches, stats text.Stats) error {
 	q.hidden = 0
+	pending, err := q.collectPending(ctx, stats)
+	if err != nil {
+		return err
+	}
+	defer q.keepBest()
+	most := len(q.reply.Hits) + int(q.request.Limit)
 	for hit, err := range matches.Ranked(stats) {
-		if err != nil || len(q.reply.Hits) == int(q.request.Limit) {
+		if err != nil || len(q.reply.Hits) == most {
 			return err
 		}
+		if pending[string(hit.Key)] {
+			continue
+		}
 		row, err := q.readable(ctx, hit)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case row == nil:
-		case q.isIndexed(hit, row) || q.query.Match(q.source.analyzer, q.source.document(hit.Key, row).Text):
+		}
+		if row != nil {
 			q.reply.Hits = append(q.reply.Hits, &dcpb.KVHit{Key: hit.Key, Score: hit.Score})
 		}
 	}

@@ -191,6 +191,32 @@ func TestSearchChecksRowsThatChangeMeanwhile(t *testing.T) {
 	})
 }
 
+func TestSearchShowsNoHalfOfATransaction(t *testing.T) {
+	for _, keys := range [][]string{{"a", "b", "c"}, {"c", "i", "y"}} { // in one group, and in three
+		inWorld(t, 3, func(s spread) {
+			s.inThreeGroups()
+			s.must(s.createText(), s.put(keys[0], "token"))
+			var writer sync.WaitGroup
+			var done atomic.Bool
+			defer writer.Wait()
+			writer.Go(func() {
+				defer done.Store(true)
+				for i := range 200 {
+					from, to := keys[i%len(keys)], keys[(i+1)%len(keys)]
+					move := []client.KVAction{{Key: from, Put: []byte("none")}, {Key: to, Put: []byte("token")}}
+					s.must(failure(s.Txn(s.ctx, s.table, client.KVTxn{Then: move})))
+				}
+			})
+			for i := 0; i < 200 && !done.Load(); i++ {
+				if hits, err := s.search("token", 0); len(hits) != 1 || err != nil {
+					s.Errorf("among %v the search finds %v, %v; want one row", keys, hits, err)
+					return
+				}
+			}
+		})
+	}
+}
+
 func TestScoresDoNotDependOnWhereRowsLie(t *testing.T) {
 	for _, hashed := range []bool{false, true} {
 		inWorld(t, 3, func(s spread) {
