@@ -43,7 +43,8 @@ func kvCommands() []*Command {
 				fs.StringVar(&o.match, "match", "", "print only rows whose value matches this `regexp`")
 				fs.StringVar(&o.bounds, "range", "",
 					"scan only the ranges between two bounds from .dc/ranges, given as `START/END`")
-				fs.StringVar(&o.format, "format", "json", "the output format: json, tsv or binary")
+				fs.StringVar(&o.format, "format", "json",
+					"the output format: json, tsv (drops a last newline), tsv-exact or binary")
 				fs.IntVar(&o.limit, "limit", 0, "print at most this many `rows`")
 				fs.BoolVar(&o.keys, "keys-only", false, "print keys without their values")
 				fs.BoolVar(&o.reverse, "reverse", false, "scan in descending key order")

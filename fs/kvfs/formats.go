@@ -17,7 +17,9 @@ import (
 )
 
 // formats are the ways in which a scan writes a row.
-var formats = map[string]func(b []byte, p client.KVPair, keysOnly bool) []byte{"json": appendJSON, "tsv": appendTSV, "binary": appendFrame}
+var formats = map[string]func(b []byte, p client.KVPair, keysOnly bool) []byte{
+	"json": appendJSON, "tsv": appendTSV, "tsv-exact": appendExactTSV, "binary": appendFrame,
+}
 
 func appendJSON(b []byte, p client.KVPair, keysOnly bool) []byte {
 	b = append(appendMembers(append(b, '{'), p, keysOnly), `,"version":`...)
@@ -49,9 +51,15 @@ var (
 
 // appendTSV writes KEY<TAB>VALUE; one newline at the end of the value is left out, so that what `echo v > key` made reads as v.
 func appendTSV(b []byte, p client.KVPair, keysOnly bool) []byte {
+	p.Value = bytes.TrimSuffix(p.Value, []byte{'\n'})
+	return appendExactTSV(b, p, keysOnly)
+}
+
+// appendExactTSV writes a line that a load turns into the same row.
+func appendExactTSV(b []byte, p client.KVPair, keysOnly bool) []byte {
 	b = append(b, tsvEscape.Replace(p.Key)...)
 	if !keysOnly {
-		b = append(append(b, '\t'), tsvEscape.Replace(string(bytes.TrimSuffix(p.Value, []byte{'\n'})))...)
+		b = append(append(b, '\t'), tsvEscape.Replace(string(p.Value))...)
 	}
 	return append(b, '\n')
 }

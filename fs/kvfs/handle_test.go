@@ -56,3 +56,35 @@ func TestAWriteFollowsTheTruncationOfAnotherDescriptor(t *testing.T) {
 	expect(t, dir, old+`exec 4> t/row; sleep 1.1; (printf new >> t/row) 4>&-; exec 4>&-; cat t/row`, "new")
 	expect(t, dir, old+`exec 8> t/row 9> t/row; flock 8; printf +new >> t/row; exec 8>&- 9>&-; cat t/row`, "old-old+new")
 }
+
+func TestOverlappingDescriptorsLeaveWhatALocalFileHas(t *testing.T) {
+	dir, _ := mount(t)
+	local := t.TempDir()
+	for _, steps := range []string{
+		`exec 3>> $f 4> $f; printf new >&3`,
+		`exec 3>> $f 4> $f; printf 12345678 >&3; printf AB >&4; printf 9 >&3; printf C >&4`,
+		`exec 3<> $f 4> $f; printf 12345678 >&3; printf AB >&4`,
+		`exec 3>> $f 4> $f; printf A >&4; printf 2345 >&3; printf B >&4`,
+		`exec 4> $f; (exec 4>&-; printf new >> $f)`,
+		`exec 4> $f; (exec 4>&-; printf N 1<> $f)`,
+		`exec 4> $f; (exec 4>&-; printf 1234 >> $f; printf 56 >> $f); printf AB >&4`,
+		`exec 4> $f; (exec 4>&-; printf old,more > $f)`,
+	} {
+		expect(t, dir, `mkdir -p t; for old in old, ''; do
+			for f in t/row `+local+`/f; do rm -f $f; printf "$old" > $f; `+steps+`; exec 3>&- 4>&-; done
+			diff t/row $f; done`, "")
+	}
+}
+
+func TestTheCloseOfALoadReportsItsRefusedLastLine(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir -p t/d; for key in d a//b; do
+		printf 'a\t1\n%s\t2' $key | cat 2> /dev/null > t/.dc/load || echo refused; done
+		printf 'b\t2' | cat > t/.dc/load && cat t/a t/b`, "refused\nrefused\n12")
+}
+
+func TestExactTSVKeepsALastNewline(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir t u; echo v > t/a; printf v > t/b; printf '\r\n\n' > t/c
+		exec 3<> t/.dc/scan; echo format=tsv-exact >&3; cat <&3 > u/.dc/load; diff -r t u`, "")
+}

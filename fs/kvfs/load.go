@@ -29,6 +29,7 @@ func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, 
 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	h := &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}
+	h.closes = synth.NewCloseTracker(ctx, l.key)
 	return h, h.resume(ctx)
 }
 
@@ -48,6 +49,9 @@ type loader struct {
 	refused bool            // that close was told that the line is none
 	settled chan struct{}   // closed when such a line is loaded; nil if none is
 	failed  error           // a refused line ends the load: the ones after it must not be loaded as if nothing were missing
+
+	closes synth.CloseTracker
+	stored bool // a close has loaded partial, which is not counted yet
 
 	begun, keepGoing bool
 	format           string         // json, tsv or binary; empty: JSON or TSV, line by line
@@ -78,7 +82,7 @@ func (l *loader) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	if l.failed != nil {
 		return 0, l.failed
 	}
-	l.asked, l.answer, l.refused = false, nil, false
+	l.asked, l.answer, l.refused, l.stored = false, nil, false, false
 	var err error
 	if l.partial, err = l.loadRecords(ctx, append(l.partial, data...), false); err != nil {
 		return 0, l.fail(err)
@@ -91,23 +95,38 @@ func (l *loader) fail(err error) error {
 	return err
 }
 
-// Flush looks at a last line that has no newline. It must not be loaded yet: a descriptor is closed by everybody who inherited it, and the line may go on.
+// Flush looks at a last line that has no newline. Only what seems the last close loads it: a descriptor is closed by
+// everybody who inherited it, and the line may go on.
 func (l *loader) Flush(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed != nil || l.blank(l.partial) {
+	if l.failed != nil || l.stored || l.blank(l.partial) {
 		return l.failed
 	}
 	l.closer = context.WithoutCancel(ctx)
-	_, err := l.parse(l.partial)
+	row, err := l.parse(l.partial)
 	err = cmp.Or(l.checkEncoding(l.partial), err)
+	if err == nil && !l.keepGoing && l.closes.IsLast(ctx) {
+		err = l.storeLast(ctx, row)
+	}
 	if l.refused = err != nil; l.refused {
 		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", l.lines+1), l.table.Name)
 	}
-	if l.settled == nil {
+	if l.settled == nil && !l.stored {
 		l.settled = make(chan struct{})
 	}
 	return nil
+}
+
+// storeLast loads the row of partial, and keeps that. If the line goes on after all, it replaces the same row.
+func (l *loader) storeLast(ctx context.Context, row client.KVPair) error {
+	ctx = dc.WithPrincipal(ctx, l.principal)
+	t, err := forCaller(ctx, l.store, l.table)
+	if err == nil {
+		_, err = l.store.Load(ctx, t, []client.KVPair{row})
+	}
+	l.stored = err == nil
+	return err
 }
 
 // Settling implements synth.Settler: closed once the last line is loaded.
@@ -123,6 +142,10 @@ func (l *loader) finish(ctx context.Context) error {
 	l.partial = nil
 	if l.failed != nil || len(rest) == 0 {
 		return l.failed
+	}
+	if l.stored {
+		l.begun, l.lines, l.rows = true, l.lines+1, l.rows+1
+		return nil
 	}
 	if _, err := l.loadRecords(ctx, rest, true); err != nil {
 		return l.fail(err)

@@ -17,6 +17,9 @@ type savedLoad struct {
 	Failed               *synth.SavedError `json:",omitempty"`
 
 	Asked, Closed, Refused, Settles, Begun, KeepGoing bool `json:",omitempty"`
+
+	Stored bool                     `json:",omitempty"`
+	Closes *synth.SavedCloseTracker `json:",omitempty"`
 }
 
 // Suspend implements synth.Suspender.
@@ -25,6 +28,7 @@ func (l *loader) Suspend(context.Context) (json.RawMessage, error) {
 		Partial: l.partial, Answer: l.answer, Lines: l.lines, Rows: l.rows, Reached: l.reached, Format: l.format,
 		Rejected: map[int][]byte{}, Failed: synth.SaveError(l.failed), Asked: l.asked, Closed: l.closer != nil,
 		Refused: l.refused, Settles: l.settled != nil, Begun: l.begun, KeepGoing: l.keepGoing,
+		Stored: l.stored, Closes: new(l.closes.Save()),
 	}
 	for line, why := range l.rejected {
 		saved.Rejected[line] = []byte(why)
@@ -41,7 +45,10 @@ func (l *loader) resume(ctx context.Context) error {
 	l.partial, l.answer = saved.Partial, saved.Answer
 	l.lines, l.rows, l.reached = saved.Lines, saved.Rows, saved.Reached
 	l.format, l.failed, l.asked, l.refused = saved.Format, saved.Failed.Restore(), saved.Asked, saved.Refused
-	l.begun, l.keepGoing = saved.Begun, saved.KeepGoing
+	l.begun, l.keepGoing, l.stored = saved.Begun, saved.KeepGoing, saved.Stored
+	if saved.Closes != nil {
+		l.closes = saved.Closes.Restore()
+	}
 	for line, why := range saved.Rejected {
 		l.rejected[line] = string(why)
 	}

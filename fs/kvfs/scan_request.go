@@ -18,6 +18,7 @@ const scanUsage = `# Write a request, then read rows from the same descriptor: e
 # range=START/END (bounds as in .dc/ranges); or just some rows: key=KEY key=KEY ...
 # index=NAME: in the order of an index, with value=VALUE, or with from=VALUE to=VALUE after-value=VALUE
 # skip-denied: skip rows that you may not read, instead of failing
+# format=tsv-exact: as tsv, which leaves out a value's last newline, but with it
 `
 
 type scanRequest struct {
@@ -95,7 +96,7 @@ func (r *scanRequest) options(resume bool) []strict.Option {
 		strict.Flag("keys-only", &r.KeysOnly),
 		strict.Flag("reverse", &r.Reverse),
 		strict.Flag("skip-denied", &r.SkipDenied),
-		strict.Choice("format", &r.format, "json", "tsv", "binary"),
+		strict.Choice("format", &r.format, "json", "tsv", "binary", "tsv-exact"),
 	}
 }
 

@@ -96,6 +96,7 @@ type Handle struct {
 	stats    []Version     // that stat(2) has shown between the open and the first read
 	settled  chan struct{} // not nil from what seems the last close until the value is emptied
 	closedAt time.Time     // when the opener closed its last copy of the descriptor
+	overlap  *overlap      // nil unless the descriptor has truncated the value
 }
 
 var (

@@ -77,6 +77,11 @@ func (m *Mount) Resume(ctx context.Context, key string, s Store, saved Saved) *H
 		truncated: saved.Truncated, wrote: saved.Wrote, resized: saved.Resized, idle: saved.Idle,
 		lastSize: saved.LastSize, tooLarge: saved.TooLarge.Restore(), untold: saved.Untold.Restore(),
 	}
+	if saved.Truncated && !saved.Locked {
+		h.overlap = &overlap{size: saved.Base.Size}
+	} else if saved.Whole && !saved.Truncated {
+		h.overlap = &overlap{data: saved.Base.Data, size: saved.Base.Size}
+	}
 	if saved.TruncateAtClose {
 		h.writer.due = atClose
 	}

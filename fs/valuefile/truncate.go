@@ -40,6 +40,9 @@ func (h *Handle) Resize(ctx context.Context, size int64) error {
 		if w.tooLarge != nil {
 			return w.tooLarge
 		}
+		if err := h.mergeOverlap(ctx, true); err != nil {
+			return err
+		}
 		return h.change(ctx, Change{How: client.KVResize, Offset: size}, w.truncated)
 	}
 	if w.wrote {
@@ -107,6 +110,7 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 	}
 	err := h.truncateNow(ctx, soon)
 	h.cancelTruncation()
+	h.swapOverlap(nil)
 	h.locked.Store(true)
 	h.writer.keep()
 	h.letReadersGo(ctx)
@@ -153,11 +157,15 @@ func (h *Handle) Flush(ctx context.Context) error {
 	}
 	h.mu.Unlock()
 	err := h.announce(ctx)
-	if !open {
-		h.mu.Lock()
-		h.closedAt = time.Now()
-		h.mu.Unlock()
+	if open {
+		return err
 	}
+	if err == nil {
+		err = h.checkOvertaken(ctx)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closedAt = time.Now()
 	return err
 }
 
@@ -243,6 +251,7 @@ func (h *Handle) announce(ctx context.Context) error {
 func (h *Handle) truncateLater(when due) {
 	w := &h.writer
 	h.cancelTruncation()
+	h.swapOverlap(&overlap{size: w.base.Size})
 	if w.truncated = true; w.base.Size > 0 {
 		w.due = when
 		h.emptied.Store(uint64(w.base.Revision))
@@ -270,10 +279,13 @@ func (h *Handle) truncateNow(ctx context.Context, when due) error {
 	if when == soon {
 		ctx = dc.WithFence(ctx, w.fence)
 	}
+	if err := h.mergeOverlap(ctx, when == soon); err != nil || w.due == never {
+		return err
+	}
 	revision, err := h.store.Put(client.WithReplacement(ctx, w.replacement),
 		Change{How: client.KVReplace, IfRevision: w.base.Revision, Strict: true})
 	if overtaken(err) {
-		return nil
+		return h.checkOvertaken(ctx)
 	}
 	if err != nil {
 		return dc.Wrap(err, "truncate", "")
@@ -283,8 +295,9 @@ func (h *Handle) truncateNow(ctx context.Context, when due) error {
 	}
 	w.base, w.made, w.whole, w.truncated = Version{Revision: revision}, false, true, false
 	w.wrote, w.kept, w.idle, w.lastWrite = false, false, 0, time.Time{}
+	h.noteWrite(Change{How: client.KVReplace}, revision)
 	h.mu.Lock()
-	h.loaded = false
+	h.overlap, h.loaded = &overlap{}, false
 	h.mu.Unlock()
 	return nil
 }

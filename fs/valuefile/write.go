@@ -51,6 +51,9 @@ func (h *Handle) Write(ctx context.Context, data []byte, off int64) (int, error)
 		w.untold = nil
 		return 0, w.tooLarge
 	}
+	if err := h.mergeOverlap(ctx, true); err != nil {
+		return 0, err
+	}
 	c, rewinds := Change{How: client.KVPatch, Data: data, Offset: off}, off == 0
 	if h.appends() {
 		c, rewinds = Change{How: client.KVAppend, Data: data}, false
@@ -114,8 +117,14 @@ func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 		return err
 	}
 	w.truncated, w.wrote, w.lastWrite = false, true, time.Now()
+	if empty && dc.KindOf(w.untold) == dc.Stale { // a truncation that was overtaken has now taken effect
+		w.untold = nil
+	}
 	h.mu.Lock()
-	h.loaded = false
+	h.overlap, h.loaded = nil, false
+	if w.whole {
+		h.overlap = &overlap{data: w.base.Data, size: w.base.Size}
+	}
 	h.mu.Unlock()
 	return nil
 }
@@ -141,18 +150,24 @@ func (h *Handle) begin(ctx context.Context) error {
 	return nil
 }
 
-// refresh fetches the value as it is now. It is fetched in the node's name, since a writer need not be allowed to
-// read, and is only ever written back. A worker gets no data for such a writer, so nothing can be undone there.
+// refresh makes the present value the descriptor's base.
 func (h *Handle) refresh(ctx context.Context) error {
-	ctx = client.WithWait(synth.AsNode(ctx), false)
-	v, err := h.store.Get(ctx, true)
-	if dc.KindOf(err) == dc.Denied {
-		v, err = h.store.Get(ctx, false)
-	}
+	v, err := h.present(ctx)
 	if err == nil {
 		h.writer.base = v
 	}
 	return err
+}
+
+// present fetches the value as it is now. It is fetched in the node's name, since a writer need not be allowed to
+// read, and is only ever written back. A worker gets no data for such a writer, so nothing can be undone there.
+func (h *Handle) present(ctx context.Context) (Version, error) {
+	ctx = client.WithWait(synth.AsNode(ctx), false)
+	v, err := h.store.Get(ctx, true)
+	if dc.KindOf(err) == dc.Denied {
+		return h.store.Get(ctx, false)
+	}
+	return v, err
 }
 
 // commit puts c. Inside a replacement it notices the writes of others, so that the value never becomes a mixture of
@@ -161,7 +176,10 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 	w := &h.writer
 	step := client.WithReplacement(ctx, w.replacement)
 	if !w.tracks() {
-		_, err := h.store.Put(step, c)
+		revision, err := h.store.Put(step, c)
+		if err == nil {
+			h.noteWrite(c, revision)
+		}
 		w.base = Version{}
 		return err
 	}
@@ -183,6 +201,7 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 		revision, err = h.store.Put(step, Change{How: client.KVReplace, Data: conditional.Result})
 	}
 	if err == nil {
+		h.noteWrite(c, revision)
 		w.base = Version{Revision: revision, Size: int64(len(conditional.Result)), Data: conditional.Result}
 	}
 	return err
