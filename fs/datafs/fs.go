@@ -57,6 +57,8 @@ type Config struct {
 	Shim *[]string
 	// Inherited is what the previous daemon has left at a planned restart. Optional.
 	Inherited *handover.State
+	// Volumes, if set, keeps rollbacks away from exclusive volumes that are held.
+	Volumes VolumeHolders
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.

@@ -32,6 +32,15 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 	if err != nil {
 		return dc.Wrap(err, "rollback", name)
 	}
+	return f.withoutHolders(ctx, dir, func(ctx context.Context) error {
+		return f.restoreSnapshot(ctx, service, cloner, old, progress)
+	})
+}
+
+func (f *FS) restoreSnapshot(
+	ctx context.Context, service Snapshotter, cloner TreeCloner, old file.Snapshot, progress *rollback.Progress,
+) error {
+	dir, name := old.Root, old.Name
 	undo, err := f.takeUndoSnapshot(ctx, service, dir)
 	if err != nil {
 		return dc.Wrap(err, "rollback", name)

@@ -55,6 +55,26 @@ func (j *Jobs) Volumes(ctx context.Context, from uint64) ([]*work.Volume, error)
 	return r.GetVolumes(), err
 }
 
+// HeldVolumes returns all exclusive volumes that tasks hold. Those that the caller may not see have only their inodes,
+// and a leader of 0.13 leaves them out.
+func (j *Jobs) HeldVolumes(ctx context.Context) (held []*work.Volume, _ error) {
+	if j.c.cfg.Formats.Check(dc.Format013) != nil {
+		return nil, nil
+	}
+	for from := uint64(0); ; {
+		r, err := queryJobs(ctx, j, dcpb.JobsClient.Volumes, &dcpb.JobsQuery{Name: "held", From: from})
+		if err != nil || len(r.Volumes) == 0 {
+			return held, err
+		}
+		for _, v := range r.Volumes {
+			from = v.Ino + 1
+			if v.Held {
+				held = append(held, v)
+			}
+		}
+	}
+}
+
 // LocalVolumes is [Jobs.Volumes] for local volumes, from an id on.
 func (j *Jobs) LocalVolumes(ctx context.Context, from uint64) ([]*work.LocalVolume, error) {
 	if j.c.cfg.Formats.Check(dc.Format013) != nil {

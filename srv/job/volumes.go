@@ -28,6 +28,8 @@ type Files struct {
 	Resolve func(context.Context, work.Source) (*work.Volume, error)
 	// RaiseFences returns when every data group refuses the tokens below these.
 	RaiseFences func(context.Context, []dc.Fence) error
+	// RollingBack, if set, tells whether a rollback is changing a volume.
+	RollingBack func(context.Context, *work.Volume) (bool, error)
 	// OwnDir creates a directory for a user, or checks that it is theirs. FS reads as ctx's principal. Both are for the
 	// stores of images.
 	OwnDir func(ctx context.Context, path string, uid, gid, mode uint32) error
@@ -130,6 +132,9 @@ func (t *term) openVolumes(ctx context.Context, q *volumeRequest) (all []*work.V
 			continue
 		}
 		others, err := t.awaitFree(ctx, q, source, v)
+		if err == nil {
+			err = t.awaitRollback(ctx, q, v)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -138,7 +143,10 @@ func (t *term) openVolumes(ctx context.Context, q *volumeRequest) (all []*work.V
 	if len(exclusive) == 0 {
 		return all, nil
 	}
-	return all, t.transferVolumes(ctx, earlier, exclusive)
+	if err := t.transferVolumes(ctx, earlier, exclusive); err != nil {
+		return nil, err
+	}
+	return all, t.confirmVolumes(ctx, q, all)
 }
 
 // awaitFree returns the records that overlap v, if none of them is held. Otherwise it waits briefly for news of the
@@ -226,6 +234,9 @@ func (t *term) volumeWaitsLocked(j *scheduler.Job) (lines []string) {
 func (s *Service) Volumes(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVolumes, error) {
 	if q.Name == "local" {
 		return s.listLocal(ctx, q)
+	}
+	if q.Name == "held" {
+		return s.listHeld(ctx, q)
 	}
 	list := &dcpb.JobsVolumes{}
 	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {

@@ -55,7 +55,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker, Formats: env.Gates(), SpillDir: env.Dir,
-		Shim: new(b.core.Keeper), Inherited: env.Inherited,
+		Shim: new(b.core.Keeper), Inherited: env.Inherited, Volumes: client.NewJobs(env.Client),
 	})
 	marks, err := files.Recover(filepath.Join(env.Dir, "unsynced"), func(a *work.Attempt) { b.tasks.Kill(a) })
 	if err != nil {

@@ -76,6 +76,7 @@ func (b *set) volumeFiles(env *tree.Env) job.Files {
 			return b.files.Volume(dc.WithPrincipal(ctx, who), s)
 		},
 		RaiseFences: func(ctx context.Context, f []dc.Fence) error { return data.RaiseFences(ctx, b.data, f) },
+		RollingBack: b.files.RollingBack,
 		OwnDir:      b.files.OwnDir, FS: b.files.FS,
 	}
 }
