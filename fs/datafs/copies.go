@@ -33,6 +33,8 @@ type copyChecks struct {
 	doubts uint64 // counts what may have given the file a block with one copy
 	passed uint64 // doubts+1 as of the last check that found none
 	moved  uint64 // doubts as of the last sign that blocks may have lost copies, which n.content would not show
+
+	reductions uint32 // of the file, as of the last fsync
 }
 
 // noteMoveLocked comes before attributes that are not the answer to a commit of this node replace n.last.
@@ -95,6 +97,10 @@ func (n *copyWait) run(ctx context.Context) error {
 	}
 	several, err := n.wantsSeveralCopies(ctx)
 	n.mu.Lock()
+	if n.copies.reductions != n.last.Reductions { // it has been in a tree with one copy, perhaps unseen
+		n.copies.doubts++
+		n.copies.moved, n.copies.reductions = n.copies.doubts, n.last.Reductions
+	}
 	checks := n.copies
 	n.mu.Unlock()
 	if err == nil && several && checks.passed != checks.doubts+1 {
@@ -166,17 +172,20 @@ func (n *copyWait) awaitPages(ctx context.Context, service Replicator, moved boo
 				return err
 			}
 		}
-		var single []file.BlockID
-		for _, e := range c.Extents {
-			if len(e.Nodes) < 2 && len(e.Inline) == 0 {
-				single = append(single, e.Block)
-			}
-		}
-		slices.SortFunc(single, file.BlockID.Compare)
-		if err := n.awaitBlocks(ctx, service, slices.Compact(single)); err != nil || c.To >= c.Attr.Size {
+		if err := n.awaitBlocks(ctx, service, singleBlocksOf(c)); err != nil || c.To >= c.Attr.Size {
 			return err
 		}
 	}
+}
+
+func singleBlocksOf(c *file.Content) (single []file.BlockID) {
+	for _, e := range c.Extents {
+		if len(e.Nodes) < 2 && len(e.Inline) == 0 {
+			single = append(single, e.Block)
+		}
+	}
+	slices.SortFunc(single, file.BlockID.Compare)
+	return slices.Compact(single)
 }
 
 func (n *copyWait) awaitBlocks(ctx context.Context, service Replicator, ids []file.BlockID) error {

@@ -2,6 +2,7 @@ package datafs_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -112,6 +113,48 @@ func TestFsyncWaitsForTheSecondCopy(t *testing.T) {
 				wantContent(t, top+"/keep/d/f", pattern(100_000))
 			})
 		}
+	}
+}
+
+func TestAFileWithOneCopyReplacesNoneThatHasSeveral(t *testing.T) {
+	t.Parallel()
+	a := mount(t, datatest.New(t, 3, datatest.Care(-1), datatest.Through(slowFetches)), 1)
+	for name, replace := range map[string]func(from, to string) error{
+		"rename":   os.Rename,
+		"exchange": func(from, to string) error { return renameWith(to, from, unix.RENAME_EXCHANGE) },
+		"in steps": func(from, to string) error { return errors.Join(os.Rename(from, to+"~"), os.Rename(to+"~", to)) },
+	} {
+		for _, writeback := range []string{"off", "on"} {
+			top := a + "/" + name + writeback
+			check(t, os.MkdirAll(top+"/scratch", 0o755))
+			check(t, errors.Join(ctl(top, "writeback "+writeback), ctl(top, "trash 1h"), ctl(top+"/scratch", "replicas 1")))
+			write(t, top+"/f", "old")
+			write(t, top+"/scratch/f", pattern(100_000))
+			check(t, replace(top+"/scratch/f", top+"/f"))
+			if n, links := singleCopies(t, top, "f"), stat(t, top+"/f").Nlink; n > 0 || links != 1 {
+				t.Errorf("%s, writeback %s: %d extents are on one node, and there are %d names", name, writeback, n, links)
+			}
+		}
+	}
+}
+
+func TestFsyncWaitsForCopiesThatWereDeletedUnseen(t *testing.T) { // not parallel: a fork's close would look
+	c := datatest.New(t, 3, datatest.Care(-1), datatest.Through(slowFetches))
+	a, b := mount(t, c, 1), mount(t, c, 2)
+	check(t, os.Mkdir(a+"/d", 0o755))
+	fd := open(t, a+"/d/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	syncAt(t, fd, pattern(100_000), 0)
+	check(t, ctl(b+"/d", "replicas 1"))
+	eventually(t, func() error {
+		if singleCopies(t, b+"/d", "f") == 0 {
+			return errors.New("the surplus copies stay")
+		}
+		return nil
+	})
+	check(t, ctl(b+"/d", "replicas inherit"))
+	check(t, unix.Fsync(fd))
+	if n := singleCopies(t, b+"/d", "f"); n > 0 {
+		t.Errorf("after fsync, %d extents are on one node", n)
 	}
 }
 

@@ -143,6 +143,9 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 
 // openAs checks that the caller may open an inode with the bits of access(2) in want, and opens it at the service.
 func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*opener, file.Content, error) {
+	if err := f.losses.checkCopy(ino, in.Pid); err != nil && want == fuse.R_OK {
+		return nil, file.Content{}, err
+	}
 	by, err := f.newOpener(ctx, in, file.Access{Ino: ino, Want: file.Rights(want)})
 	if err != nil {
 		return nil, file.Content{}, err

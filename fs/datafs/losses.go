@@ -100,6 +100,8 @@ type fileLoss struct {
 	// one.
 	fence  dc.Fence
 	number uint64
+
+	refusedThread uint32 // the last that could not give the file a new name; see checkCopy
 }
 
 type earlierTask struct {
@@ -264,8 +266,7 @@ func (l *losses) report(h *handle) (cause error) {
 			return false
 		}
 		own := loss.by == caller
-		successor := !own && loss.by.taskID == caller.taskID
-		if successor && (loss.warned || l.endings[caller.taskID].number >= loss.by.number) {
+		if l.toldByRestartLocked(loss, caller) {
 			return true
 		}
 		if own || !loss.reported {
@@ -275,6 +276,12 @@ func (l *losses) report(h *handle) (cause error) {
 		return own || loss.by != (attemptID{}) && l.running[loss.by] == nil && !adoptable
 	})
 	return cause
+}
+
+// toldByRestartLocked tells whether the caller is a later attempt of a task that was ended for a loss, or knew of it.
+func (l *losses) toldByRestartLocked(loss *fileLoss, caller attemptID) bool {
+	successor := loss.by != caller && loss.by.taskID == caller.taskID
+	return successor && (loss.warned || l.endings[caller.taskID].number >= loss.by.number)
 }
 
 // unnoticed tells whether a writer would read the file without knowing that its writes are missing.

@@ -1,6 +1,8 @@
 package datafs
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"time"
 
@@ -108,10 +110,8 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	if n := f.open(file.Ino(in.Oldnodeid)); n != nil && n.dirtySince(0) {
-		if err := n.flush(ctx); err != nil {
-			return f.status(ctx, err)
-		}
+	if err := f.publishForName(ctx, "link", name, file.Ino(in.Oldnodeid)); err != nil {
+		return f.status(ctx, err)
 	}
 	room, err := f.reserveLink(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId))
 	if err != nil {
@@ -188,9 +188,9 @@ func (f *FS) lostName(gone file.Ino) {
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
-	room, st := f.reserveRename(cancel, in, name, newName)
-	if st != fuse.OK {
-		return st
+	room, reserved := f.reserveRename(cancel, in, name, newName)
+	if reserved != fuse.OK && reserved != fuse.EXDEV {
+		return reserved
 	}
 	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
@@ -198,22 +198,14 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	dir := file.Ino(in.NodeId)
-	if f.dirtyBytes.Load() > 0 {
-		a, err := f.cfg.Service.Lookup(ctx, dir, name)
-		if err != nil {
-			return f.status(ctx, err)
-		}
-		if n := f.open(a.Ino); n != nil {
-			if err := n.flush(ctx); err != nil {
-				return f.status(ctx, err)
-			}
-		}
+	dir, newDir := file.Ino(in.NodeId), file.Ino(in.Newdir)
+	if reserved == fuse.EXDEV { // mv(1) would copy the tree, also its files that have lost writes
+		return cmp.Or(f.status(ctx, f.publishForRename(ctx, dir, name)), reserved)
 	}
-	newDir := file.Ino(in.Newdir)
-	err = f.syncReplacing(ctx, dir, name, newDir, newName)
+	from, to := renameEnd{dir: dir, name: name}, renameEnd{dir: newDir, name: newName}
+	err = f.prepareMove(ctx, from, to, in.Flags)
 	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
-		err = f.syncReplacing(ctx, newDir, newName, dir, name)
+		err = f.prepareMove(ctx, to, from, in.Flags)
 	}
 	if err == nil {
 		ctx, err = f.replacing(ctx, in, newName)
@@ -233,4 +225,18 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	}
 	f.lostName(gone)
 	return f.status(ctx, err)
+}
+
+// prepareMove sees to it that what has the name from is complete, and as safe as the file whose place it takes.
+func (f *FS) prepareMove(ctx context.Context, from, to renameEnd, flags uint32) error {
+	if from.dir != to.dir && f.isTrashed(ctx, to.dir) && !f.isTrashed(ctx, from.dir) {
+		return errNameInTrash
+	}
+	if err := f.publishForRename(ctx, from.dir, from.name); err != nil || flags&unix.RENAME_NOREPLACE != 0 {
+		return err
+	}
+	if err := f.replicateReplacing(ctx, from, to); err != nil {
+		return err
+	}
+	return f.syncReplacing(ctx, from.dir, from.name, to.dir, to.name)
 }

@@ -271,6 +271,9 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	for _, l := range commit.Blocks {
 		if len(l.Nodes) == 1 || l.Layout.Replicas() == 1 {
 			n.copies.doubts++
+		} else if attr.Layout.Replicas() == 1 { // its other copies are going to be deleted
+			n.copies.doubts++
+			n.copies.moved = n.copies.doubts
 		}
 		if l.Durable {
 			n.durable = l.Block

@@ -101,6 +101,9 @@ func (f *FS) reserve(ctx context.Context, near file.Ino, dirs []file.Ino, need f
 	if need == (file.Amount{}) {
 		return nil, nil
 	}
+	if err := f.checkQuotaDepth(ctx, near, dirs); err != nil {
+		return nil, err
+	}
 	for _, dir := range dirs {
 		a := f.account(dir)
 		if !a.takeAllowed(need) {

@@ -38,6 +38,9 @@ func (f *FS) quotasOf(ctx context.Context, ino file.Ino) ([]file.Ino, error) {
 
 // reserveIn finds room for new files in a directory.
 func (f *FS) reserveIn(ctx context.Context, dir file.Ino, need file.Amount) (reservation, error) {
+	if f.isTrashed(ctx, dir) {
+		return nil, errNameInTrash
+	}
 	quotas, err := f.quotasOf(ctx, dir)
 	if err != nil {
 		return nil, err
@@ -175,12 +178,18 @@ func (n *inode) reserveCopy(ctx context.Context, c *file.Clone) (room reservatio
 
 // reserveLink finds room for another name of a file.
 func (f *FS) reserveLink(ctx context.Context, ino, dir file.Ino) (reservation, error) {
+	if f.isTrashed(ctx, dir) {
+		return nil, errNameInTrash
+	}
 	quotas, err := f.quotasOf(ctx, dir)
 	if err != nil || len(quotas) == 0 {
 		return nil, err
 	}
 	a, err := f.cfg.Service.Stat(ctx, ino, 0)
 	if err != nil {
+		return nil, err
+	}
+	if err := f.checkQuotaDepth(ctx, dir, quotas); err != nil {
 		return nil, err
 	}
 	entered := slices.DeleteFunc(slices.Clone(quotas), a.Quotas.Has)
@@ -244,7 +253,10 @@ func (f *FS) loadRenameEnds(ctx context.Context, from, to *renameEnd) (err error
 	if from.quotas, err = f.quotasOf(ctx, from.dir); err != nil {
 		return err
 	}
-	if to.quotas, err = f.quotasOf(ctx, to.dir); err != nil || slices.Equal(from.quotas, to.quotas) {
+	if to.quotas, err = f.quotasOf(ctx, to.dir); err != nil {
+		return err
+	}
+	if err := f.checkQuotaDepth(ctx, to.dir, to.quotas); err != nil || slices.Equal(from.quotas, to.quotas) {
 		return err
 	}
 	for _, end := range []*renameEnd{from, to} {

@@ -328,6 +328,29 @@ func quotasCannotBeNestedTooDeeply(t *testing.T, a, _ string) {
 	check(t, os.Rename(a+"/top/d/d", a+"/q/d"))
 }
 
+func TestAQuotaThatIsTooDeepToCountRefusesGrowth(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 1)
+	top := mount(t, c, 1) + "/top"
+	path := top
+	for range file.MaxNestedQuotas {
+		path += "/d"
+		check(t, os.MkdirAll(path, 0o755))
+		check(t, ctl(path, "quota files 100"))
+	}
+	write(t, path+"/old", "")
+	// As after a scan that has not reached the innermost.
+	check(t, c.Files(1).Configure(t.Context(), file.Ino(stat(t, top).Ino), file.Settings{QuotaFiles: 100}))
+	check(t, ctl(top, "quota files 200")) // which waits for the count
+	write(t, path+"/../beside", "x")
+	wantErr(t, os.Mkdir(path+"/new", 0o755), unix.EDQUOT)
+	wantErr(t, os.WriteFile(path+"/old", []byte("x"), 0o644), unix.EDQUOT)
+	wantErr(t, os.Link(path+"/../beside", path+"/new"), unix.EDQUOT)
+	wantErr(t, os.Rename(path+"/../beside", path+"/new"), unix.EDQUOT)
+	check(t, ctl(path, "quota off"))
+	write(t, path+"/new", "x")
+}
+
 func TestAMoveIntoAQuotaDoesNotDependOnOtherFiles(t *testing.T) { // not parallel: a fork's close would publish
 	var stuck atomic.Bool
 	a := mount(t, datatest.New(t, 1, datatest.Through(

@@ -30,6 +30,7 @@ func (f *FS) lookupTrash(
 	if err != nil || a.Trash == 0 {
 		return f.status(ctx, err), err != nil
 	}
+	f.trash.note(a)
 	if a, err = f.cfg.Service.Stat(ctx, a.Trash, 0); err == nil {
 		f.fillEntry(out, a)
 	}

@@ -48,6 +48,11 @@ var trashScripts = []struct{ name, script string }{
 		is "$(ls -A .dc/trash)" ""; fails ls off/.dc/trash; ls -l off/.dc`},
 	{"quotas", `mkdir d; echo quota files 1 > d/.dc/ctl; echo quota files 2 > .dc/ctl; touch d/f; rm -r d; touch new
 		fails mv .dc/trash/d .; rm new; mv .dc/trash/d .; fails touch new; grep -x 'quota files 1' $B/d/.dc/ctl`},
+	{"no new names", `mkdir -p d/e whole/sub; touch d/f g; rm -r d; echo remove-tree whole > .dc/ctl
+		for in in .dc/trash/d/e $B/.dc/trash/whole/sub; do
+			fails touch $in/new; fails mkdir $in/new; fails ln -s g $in; fails ln g $in; fails mv g $in
+			fails tee $in/.dc/ctl <<< "clone .. new"; is "$(ls -A $in)" ""
+		done; mv .dc/trash/d/{f,e}; mv .dc/trash/d .; touch d/e/new`},
 	{"an open file", `exec 3> f; rm f; echo late >&3; exec 3>&-; is "$(cat $B/.dc/trash/f)" late`},
 	{"privacy", `[ $UID = 0 ] || exit 0; mkdir -p d/in; echo 1 | tee d/in/{early,late} own; chmod 600 own
 		perl -e 'unlink "d/in/early", "own"; chmod 0700, "d"; unlink "d/in/late"'; cd $B

@@ -60,7 +60,8 @@ func nextRelayout(r replica.Replica, last file.Ino) (next file.Ino, err error) {
 func (s *Service) relayoutStep(ctx context.Context, r replica.Replica, ino file.Ino) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	op := &command.DataCommand_Relayout{Relayout: &command.DataRelayout{Ino: uint64(ino)}}
+	step := &command.DataRelayout{Ino: uint64(ino), CountReductions: s.cfg.Formats.Check(dc.Format014) == nil}
+	op := &command.DataCommand_Relayout{Relayout: step}
 	_, err := s.across(ctx, r, nil, &command.DataCommand{Version: data.WritebackVersion, Op: op}, r.NewID())
 	return err
 }

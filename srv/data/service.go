@@ -346,6 +346,8 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
+		Reductions: in.Reductions,
+
 		Trash: in.Trash, IsTrash: data.IsTrash(in), Quotas: data.QuotasOf(in),
 		Layout:   uint32(data.LayoutOf(in)),
 		ImageUid: in.ImageUid, ImageGid: in.ImageGid,

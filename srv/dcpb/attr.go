@@ -8,6 +8,8 @@ func (a *DataAttr) FileAttr() file.Attr {
 		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
 		Layout: file.Layout(a.GetLayout()),
 		Size:   a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
+		Reductions: a.GetReductions(),
+
 		Trash: file.Ino(a.GetTrash()), IsTrash: a.GetIsTrash(), Quotas: file.NewQuotas(a.GetQuotas()),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
 		Settings: a.GetSettings().Settings(), Image: file.ImageOwner{UID: a.GetImageUid(), GID: a.GetImageGid()},

@@ -235,6 +235,8 @@ func attrOf(in *command.DataInode) file.Attr {
 		Ino: file.Ino(in.Ino), Mode: in.Mode, Nlink: in.Nlink, UID: in.Uid, GID: in.Gid, Rdev: in.Rdev, Size: in.Size,
 		Layout:    data.LayoutOf(in),
 		Allocated: in.Allocated, Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime,
+		Reductions: in.Reductions,
+
 		Trash: file.Ino(in.Trash), IsTrash: data.IsTrash(in), Quotas: file.NewQuotas(data.QuotasOf(in)),
 		Parent: file.Ino(in.Parent), Version: in.Version, ACL: data.HasACL(in), Xattrs: in.XattrBytes > 0,
 		Image:    file.ImageOwner{UID: in.ImageUid, GID: in.ImageGid},

@@ -40,12 +40,12 @@ func (o *operation) relayout(c *command.DataRelayout) (*command.DataResult, erro
 	switch in, ok := loadInode(o.tx, ino); {
 	case !ok:
 	case isDir(in):
-		if res.More = o.relayoutDir(in, at); !res.More && in.Recounting != nil {
+		if res.More = o.relayoutDir(c, in, at); !res.More && in.Recounting != nil {
 			in.Recounting = nil
 			o.put(in)
 		}
 	default:
-		at.Off, res.More = o.relayoutFile(in, at.Off)
+		at.Off, res.More = o.relayoutFile(c, in, at.Off)
 	}
 	if res.More {
 		o.tx.Set(relayoutKey(ino), encode(at))
@@ -55,7 +55,9 @@ func (o *operation) relayout(c *command.DataRelayout) (*command.DataResult, erro
 	return res, nil
 }
 
-func (o *operation) relayoutDir(dir *command.DataInode, at *command.DataRelayoutProgress) (more bool) {
+func (o *operation) relayoutDir(
+	c *command.DataRelayout, dir *command.DataInode, at *command.DataRelayoutProgress,
+) (more bool) {
 	var page []*command.DataName
 	var rows []*command.DataDentry
 	for name, d := range Entries(o.tx, inoOf(dir), string(at.After)) {
@@ -85,7 +87,7 @@ func (o *operation) relayoutDir(dir *command.DataInode, at *command.DataRelayout
 		case !isDir(in) && (in.Extents == 0 || LayoutOf(in) == was):
 		case !isDir(in) && in.Extents <= left && o.share.Free(inoOf(in)):
 			left -= in.Extents
-			o.relayoutFile(in, 0)
+			o.relayoutFile(c, in, 0)
 		default:
 			o.queueRelayout(in, at.Uid)
 		}
@@ -93,13 +95,17 @@ func (o *operation) relayoutDir(dir *command.DataInode, at *command.DataRelayout
 	return more
 }
 
-func (o *operation) relayoutFile(in *command.DataInode, from int64) (next int64, more bool) {
+func (o *operation) relayoutFile(c *command.DataRelayout, in *command.DataInode, from int64) (next int64, more bool) {
 	page := o.overlapping(inoOf(in), from, maxOffset, relayoutExtents, false)
 	for _, e := range page {
 		if next = e.end(); e.layout != LayoutOf(in) {
 			o.blocks.countExtent(o.tx, e, -1)
 			o.writeExtent(in, e)
 		}
+	}
+	if c.CountReductions && LayoutOf(in).Replicas() == 1 {
+		in.Reductions++
+		o.put(in)
 	}
 	return next, len(page) >= relayoutExtents
 }

@@ -1,0 +1,98 @@
+package datafs
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A new name tells others that a file is complete, and a shell does not look at close. So a file gets none while its
+// fsync would report lost writes (docs/design/losses.md#new-names).
+
+// publishForRename publishes what was written to the file of a name. It fails if that file has lost writes, or one
+// below that directory has.
+func (f *FS) publishForRename(ctx context.Context, dir file.Ino, name string) error {
+	if f.dirtyBytes.Load() == 0 && f.losses.fileCount.Load() == 0 { // a loss is recorded before its buffer is emptied
+		return nil
+	}
+	a, err := f.cfg.Service.Lookup(ctx, dir, name)
+	if err != nil {
+		return err
+	}
+	if a.IsDir() {
+		return f.checkLossesBelow(ctx, a.Ino, name)
+	}
+	return f.publishForName(ctx, "rename", name, a.Ino)
+}
+
+// publishForName publishes what was written to a file, and fails if it has lost writes.
+func (f *FS) publishForName(ctx context.Context, op, name string, ino file.Ino) error {
+	if n := f.open(ino); n != nil && n.dirtySince(0) {
+		if err := n.flush(ctx); err != nil {
+			return err
+		}
+	}
+	return f.checkLosses(ctx, op, name, ino)
+}
+
+func (f *FS) checkLosses(ctx context.Context, op, name string, ino file.Ino) error {
+	if !f.losses.has(ino, func(*fileLoss) bool { return true }) {
+		return nil
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	cause := f.losses.refuseName(ino, f.taskOf(who.PID).id(), f.fence, who.PID)
+	if cause == nil {
+		return nil
+	}
+	return dc.Errorf(dc.Internal, op, name, "earlier writes to inode %d on this node were lost (%v); write that file "+
+		"again, or check it and run sync on it to accept the loss", uint64(ino), cause)
+}
+
+// checkLossesBelow climbs from each file that has lost writes, since there are usually far fewer than a tree has names.
+func (f *FS) checkLossesBelow(ctx context.Context, dir file.Ino, name string) error {
+	parents := f.newAncestry()
+	for _, ino := range f.losses.inodes() {
+		path, err := parents.path(ctx, ino)
+		if err == nil && slices.Contains(path, dir) {
+			err = f.checkLosses(ctx, "rename", name, ino)
+		}
+		if err != nil && !errors.Is(err, dc.Denied) { // on a worker, a file that the caller cannot reach
+			return err
+		}
+	}
+	return nil
+}
+
+// checkCopy refuses to let a thread read a file that it could not rename or link. Python's shutil.move and others
+// answer any error of those calls by copying the file over the target.
+func (l *losses) checkCopy(ino file.Ino, thread uint32) error {
+	if thread == 0 || !l.has(ino, func(loss *fileLoss) bool { return loss.refusedThread == thread }) {
+		return nil
+	}
+	return dc.Errorf(dc.Internal, "open", ino.String(), "the file has lost writes and could not be renamed or linked, "+
+		"so the same thread may not copy it either; write it again, or run sync on it to accept the loss")
+}
+
+// refuseName returns the cause of a loss that the caller has not been told of, or nil. It does not count as a report.
+func (l *losses) refuseName(ino file.Ino, caller attemptID, fence dc.Fence, thread uint32) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, loss := range l.files[ino] {
+		deposed := !loss.fence.IsZero() && !fence.IsZero() && fence != loss.fence
+		if !deposed && !l.toldByRestartLocked(loss, caller) && (loss.by == caller || !loss.reported) {
+			loss.refusedThread = thread
+			return loss.cause
+		}
+	}
+	return nil
+}
+
+func (l *losses) inodes() []file.Ino {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Keys(l.files))
+}
