@@ -127,12 +127,13 @@ func TestAFileWithOneCopyReplacesNoneThatHasSeveral(t *testing.T) {
 		for _, writeback := range []string{"off", "on"} {
 			top := a + "/" + name + writeback
 			check(t, os.MkdirAll(top+"/scratch", 0o755))
-			check(t, errors.Join(ctl(top, "writeback "+writeback), ctl(top, "trash 1h"), ctl(top+"/scratch", "replicas 1")))
+			check(t, errors.Join(ctl(top, "writeback "+writeback), ctl(top, "trash 1h")))
+			check(t, ctl(top+"/scratch", "replicas 1"))
 			write(t, top+"/f", "old")
 			write(t, top+"/scratch/f", pattern(100_000))
 			check(t, replace(top+"/scratch/f", top+"/f"))
 			if n, links := singleCopies(t, top, "f"), stat(t, top+"/f").Nlink; n > 0 || links != 1 {
-				t.Errorf("%s, writeback %s: %d extents are on one node, and there are %d names", name, writeback, n, links)
+				t.Errorf("%s, writeback %s: %d extents on one node, %d names", name, writeback, n, links)
 			}
 		}
 	}
