@@ -2,6 +2,7 @@ package survive
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 	"sync/atomic"
@@ -73,6 +74,10 @@ func (s *service) startOn(node int) {
 	db := filepath.Join(daemons.Mount(s.c.Dir, node), "data", s.name, "db")
 	server := s.c.Nets[node].Command(append(s.hostCommand, db, strconv.Itoa(s.port))...)
 	server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	log, err := os.Create(filepath.Join(s.c.Dir, fmt.Sprintf("%s-n%d.log", s.name, node)))
+	must(s.c.T, err)
+	defer log.Close()
+	server.Stderr = log
 	must(s.c.T, server.Start())
 	s.c.T.Cleanup(func() {
 		_ = syscall.Kill(-server.Process.Pid, syscall.SIGKILL)

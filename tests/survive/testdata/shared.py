@@ -3,13 +3,16 @@
 Each line is a request, and is answered by one line. After an error the process closes the database and exits.
 With "check" for the port, it checks the database instead.
 """
+import faulthandler
 import os
 import resource
+import select
 import socketserver
 import sqlite3
 import subprocess
 import sys
 import tempfile
+import threading
 
 import lmdb
 
@@ -77,9 +80,18 @@ class LMDB:
 Database = {"sqlite": SQLite, "lmdb": LMDB}[engine]
 
 
+def exit_after_hangup(connection):
+    """Ends a process that is stuck when its client has gone. Nothing wakes a waiter for a mutex whose page is lost."""
+    hangup = select.poll()
+    hangup.register(connection, select.POLLRDHUP)
+    hangup.poll()
+    faulthandler.dump_traceback_later(3, exit=True)
+
+
 class Session(socketserver.StreamRequestHandler):
     def handle(self):
         self.server.socket.close()
+        threading.Thread(target=exit_after_hangup, args=[self.connection], daemon=True).start()
         database = None
         try:
             for line in self.rfile:
