@@ -18,6 +18,10 @@ import (
 // confirmTimeout outlasts the session of a node that has died during a planned restart.
 const confirmTimeout = dc.RestartHold + file.LockExpiry
 
+// confirmUninterrupted covers the wait after a live holder on this node has closed one of its descriptors. A signal must
+// not turn that refusal into EINTR.
+const confirmUninterrupted = 200 * time.Millisecond
+
 var errUnconfirmed = errors.New("its holder may have ended, and the holder's node has neither confirmed nor released it")
 
 // SetLockHolders names a function that tells whether the holder of one of this node's locks has ended or may be about
@@ -44,7 +48,9 @@ func untilConfirmed(ctx context.Context, ino file.Ino, ask func(context.Context)
 		if time.Since(began) > confirmTimeout {
 			return dc.Errorf(dc.Unavailable, "lock", ino.String(), "%w", err)
 		}
-		if !delay.Wait(ctx) {
+		if time.Since(began) < confirmUninterrupted {
+			delay.Wait(context.WithoutCancel(ctx))
+		} else if !delay.Wait(ctx) {
 			return dc.Errorf(dc.KindOf(ctx.Err()), "lock", ino.String(), "%w: %w", err, ctx.Err())
 		}
 		err = ask(context.WithValue(ctx, lockWaitedKey{}, time.Since(began)))
