@@ -24,7 +24,7 @@ func control(s Store, open *openRows, t client.Descriptor) synth.Dir {
 		{Name: "at", Node: revisions{synth.Static(k + "//at"), s, t}}, // no row has an empty segment
 		{Name: "watch", Node: synth.Clone(k+"/watch", watchSpec(s, t))},
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", ctl(s, t))},
-		{Name: "load", Node: newLoad(k+"/load", s, t)},
+		{Name: "load", Node: newLoad(k+"/load", s, open, t)},
 		{Name: "ranges", Node: rangesFile(k+"/ranges", s, t, "", appendRange)},
 		{Name: "top", Node: rangesFile(k+"/top", s, t, topHeading, appendTop)},
 		{Name: "scan", Node: synth.Clone(k+"/scan", scanSpec(s, t))},

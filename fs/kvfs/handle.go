@@ -3,6 +3,7 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,6 +29,7 @@ type openRows struct {
 
 	backups  backups
 	removers removers
+	loaders  sync.Map // a set of *loader
 }
 
 // A handle is an open row.

@@ -81,6 +81,8 @@ func TestTheCloseOfALoadReportsItsRefusedLastLine(t *testing.T) {
 	expect(t, dir, `mkdir -p t/d; for key in d a//b; do
 		printf 'a\t1\n%s\t2' $key | cat 2> /dev/null > t/.dc/load || echo refused; done
 		printf 'b\t2' | cat > t/.dc/load && cat t/a t/b`, "refused\nrefused\n12")
+	expect(t, dir, `exec 3> t/.dc/load; printf 'd\t1' | cat 2> /dev/null > t/.dc/load || echo refused
+		printf 'c\t1' | cat > t/.dc/load; { printf 'e\t1' | cat; echo 2; } > t/.dc/load; cat t/c t/e`, "refused\n112")
 }
 
 func TestExactTSVKeepsALastNewline(t *testing.T) {

@@ -17,10 +17,11 @@ type load struct {
 	key   string
 	store Store
 	table client.Descriptor
+	open  *openRows
 }
 
-func newLoad(key string, s Store, t client.Descriptor) synth.File {
-	return &load{key: key, store: s, table: t}
+func newLoad(key string, s Store, open *openRows, t client.Descriptor) synth.File {
+	return &load{key: key, store: s, table: t, open: open}
 }
 
 func (l *load) Key() string { return l.key }
@@ -30,7 +31,11 @@ func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	h := &loader{load: l, principal: synth.Creating(ctx), rejected: map[int]string{}}
 	h.closes = synth.NewCloseTracker(ctx, l.key)
-	return h, h.resume(ctx)
+	if err := h.resume(ctx); err != nil {
+		return nil, err
+	}
+	l.open.loaders.Store(h, nil)
+	return h, nil
 }
 
 // A loader is one open load.
@@ -51,7 +56,8 @@ type loader struct {
 	failed  error           // a refused line ends the load: the ones after it must not be loaded as if nothing were missing
 
 	closes synth.CloseTracker
-	stored bool // a close has loaded partial, which is not counted yet
+	writer uint32 // the process that began partial or last added to it
+	stored bool   // a close has loaded partial, which is not counted yet
 
 	begun, keepGoing bool
 	format           string         // json, tsv or binary; empty: JSON or TSV, line by line
@@ -87,6 +93,9 @@ func (l *loader) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	if l.partial, err = l.loadRecords(ctx, append(l.partial, data...), false); err != nil {
 		return 0, l.fail(err)
 	}
+	if len(l.partial) > 0 {
+		l.writer = synth.Process(ctx)
+	}
 	return len(data), nil
 }
 
@@ -106,7 +115,7 @@ func (l *loader) Flush(ctx context.Context) error {
 	l.closer = context.WithoutCancel(ctx)
 	row, err := l.parse(l.partial)
 	err = cmp.Or(l.checkEncoding(l.partial), err)
-	if err == nil && !l.keepGoing && l.closes.IsLast(ctx) {
+	if err == nil && !l.keepGoing && l.mayBeLastClose(ctx) {
 		err = l.storeLast(ctx, row)
 	}
 	if l.refused = err != nil; l.refused {
@@ -116,6 +125,16 @@ func (l *loader) Flush(ctx context.Context) error {
 		l.settled = make(chan struct{})
 	}
 	return nil
+}
+
+// mayBeLastClose goes by /proc. That does not tell two loads of a table apart, so then a close by the writer counts.
+func (l *loader) mayBeLastClose(ctx context.Context) bool {
+	for other := range l.open.loaders.Range {
+		if other != l && other.(*loader).key == l.key && synth.Process(ctx) == l.writer {
+			return true
+		}
+	}
+	return l.closes.IsLast(ctx)
 }
 
 // storeLast loads the row of partial, and keeps that. If the line goes on after all, it replaces the same row.
@@ -171,6 +190,7 @@ func (l *loader) Read(ctx context.Context, dst []byte, _ int64) (int, error) {
 
 // Release loads a last line that has no newline, unless a close has refused it.
 func (l *loader) Release() {
+	l.open.loaders.Delete(l)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closer != nil && l.failed == nil && !l.refused {

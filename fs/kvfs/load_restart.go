@@ -19,6 +19,7 @@ type savedLoad struct {
 	Asked, Closed, Refused, Settles, Begun, KeepGoing bool `json:",omitempty"`
 
 	Stored bool                     `json:",omitempty"`
+	Writer uint32                   `json:",omitempty"`
 	Closes *synth.SavedCloseTracker `json:",omitempty"`
 }
 
@@ -28,7 +29,7 @@ func (l *loader) Suspend(context.Context) (json.RawMessage, error) {
 		Partial: l.partial, Answer: l.answer, Lines: l.lines, Rows: l.rows, Reached: l.reached, Format: l.format,
 		Rejected: map[int][]byte{}, Failed: synth.SaveError(l.failed), Asked: l.asked, Closed: l.closer != nil,
 		Refused: l.refused, Settles: l.settled != nil, Begun: l.begun, KeepGoing: l.keepGoing,
-		Stored: l.stored, Closes: new(l.closes.Save()),
+		Stored: l.stored, Writer: l.writer, Closes: new(l.closes.Save()),
 	}
 	for line, why := range l.rejected {
 		saved.Rejected[line] = []byte(why)
@@ -47,7 +48,7 @@ func (l *loader) resume(ctx context.Context) error {
 	l.format, l.failed, l.asked, l.refused = saved.Format, saved.Failed.Restore(), saved.Asked, saved.Refused
 	l.begun, l.keepGoing, l.stored = saved.Begun, saved.KeepGoing, saved.Stored
 	if saved.Closes != nil {
-		l.closes = saved.Closes.Restore()
+		l.closes, l.writer = saved.Closes.Restore(), saved.Writer
 	}
 	for line, why := range saved.Rejected {
 		l.rejected[line] = string(why)
