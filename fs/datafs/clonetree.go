@@ -25,8 +25,8 @@ const usualPath = "/dc/data"
 
 // cloneTree runs the command clone. Its ctx has no deadline.
 func (f *FS) cloneTree(ctx context.Context, dir file.Ino, args []string) error {
-	service, ok := f.cfg.Service.(TreeCloner)
-	if !ok {
+	service := f.cloner
+	if service == nil {
 		return dc.Errorf(dc.Unsupported, "clone", "", "the service has no clones")
 	}
 	c, err := parseClone(dir, cmp.Or(f.cfg.Path, usualPath), args)

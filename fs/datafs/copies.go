@@ -91,8 +91,8 @@ func (n *copyWait) run(ctx context.Context) error {
 			n.stopCaller()
 		}
 	}()
-	service, ok := n.fs.cfg.Service.(Replicator)
-	if !ok || !service.CanReplicate() {
+	service := n.fs.replicator
+	if service == nil || !service.CanReplicate() {
 		return nil
 	}
 	several, err := n.wantsSeveralCopies(ctx)

@@ -17,8 +17,8 @@ const copiesRenameTimeout = dc.OpTimeout / 2
 // replicateReplacing gives a file its second copy before it takes the place of one that has several. If that cannot be
 // done soon, EXDEV makes mv(1) copy the data.
 func (f *FS) replicateReplacing(ctx context.Context, from, to renameEnd) error {
-	service, ok := f.cfg.Service.(Replicator)
-	if !ok || !service.CanReplicate() {
+	service := f.replicator
+	if service == nil || !service.CanReplicate() {
 		return nil
 	}
 	a, err := f.cfg.Service.Lookup(ctx, from.dir, from.name)

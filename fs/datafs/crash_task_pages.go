@@ -167,7 +167,7 @@ func (n *inode) checkTaskPages(ctx context.Context, t *task, paged uint32) (_ *t
 	n.mu.Unlock()
 	behind := uint64(uint32(version) - paged)
 	pages := &twins.Doubt{Known: !others && behind == 0}
-	if log, ok := n.fs.cfg.Service.(WriteLog); ok && !others && behind > 0 && behind <= version {
+	if log := n.fs.writeLog; log != nil && !others && behind > 0 && behind <= version {
 		pages.Changed, pages.Known, err = log.Written(ctx, n.ino, version-behind, version)
 	}
 	return pages, err

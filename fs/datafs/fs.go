@@ -95,16 +95,15 @@ type FS struct {
 
 // shared is what all connections of a node have in common.
 type shared struct {
+	features
 	watches watchCount
 
 	inlinePause inlinePause
 	rollbacks   sync.Map // the *rollback.Progress of each directory that this node is rolling back
 
 	cfg        Config
-	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
-	writeback  Writeback     // nil: the service has none
 	deferred   deferredFiles
 	losses     *losses
 	hostTasks  atomic.Pointer[HostTasks]
@@ -152,7 +151,9 @@ func New(cfg Config) *FS {
 		cfg.Door = synth.NewDoor(cfg.Node, cfg.Log)
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
-	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door, false)
+	s := &shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}
+	s.features = featuresOf(cfg.Service)
+	f := s.view(cfg.Door, false)
 	f.firstOpen, f.losses = make(chan struct{}, 1), newLosses(cfg.Log)
 	f.life, f.first, f.tasksAdopted = ctx, f.last, make(chan struct{})
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
@@ -163,11 +164,11 @@ func New(cfg Config) *FS {
 		f.pages.root = filepath.Dir(cfg.Path)
 	}
 	cfg.Service.SetKeeper(&f.kernels)
-	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
+	if f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
 		f.done.Go(func() { f.tendClaims(ctx) })
 	}
-	if locks, ok := cfg.Service.(holderChecker); ok {
+	if locks := f.holders; locks != nil {
 		locks.SetLockHolders(f.holderEnding)
 	}
 	f.startWriteback(ctx)
@@ -175,7 +176,7 @@ func New(cfg Config) *FS {
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.pages.life = ctx
 	f.pages.start.Do(func() { f.startThread(ctx, &f.pages.mountThread) })
-	if moves, ok := cfg.Service.(Moves); ok {
+	if moves := f.moves; moves != nil {
 		f.startThread(ctx, &f.walker.mountThread)
 		f.done.Go(func() { f.followMoves(ctx, moves) })
 	}

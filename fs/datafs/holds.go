@@ -20,8 +20,8 @@ func (f *FS) WantedLock(in *fuse.LkIn) synth.ClusterLock { return clusterLock(lo
 
 // OpenFiles lists this connection's handles of files that have been locked. It does not block.
 func (f *FS) OpenFiles() (files []synth.OpenFile) {
-	lister, ok := f.cfg.Service.(lockLister)
-	if !ok {
+	lister := f.lockLister
+	if lister == nil {
 		return nil
 	}
 	f.mu.Lock()

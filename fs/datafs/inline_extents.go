@@ -33,12 +33,12 @@ func (p *inlinePause) lasts() bool {
 // way of saving the round, and a file with its own number of copies is to have that number. One without a name may be
 // an S3 object that is about to record its version, which the leader's move would raise.
 func (n *inode) carry(blocks [][]byte, commit *file.Commit) bool {
-	service, ok := n.fs.cfg.Service.(Inliner)
+	service := n.fs.inliner
 	n.mu.Lock()
 	nameless := n.nameless
 	n.mu.Unlock()
-	if !ok || nameless || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes || n.tree.Load() != 0 ||
-		n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() ||
+	if service == nil || nameless || len(blocks) > 1 || len(blocks[0]) > file.MaxInlineCommitBytes ||
+		n.tree.Load() != 0 || n.attr().Layout.Replicas() != file.Replicas || n.fs.inlinePause.lasts() ||
 		n.fs.cfg.Formats.Check(dc.Format013) != nil {
 		return false
 	}

@@ -199,7 +199,7 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	if was.Revision().SameBytes(is.Revision()) || o.sentCtime != 0 && is.Ctime == o.sentCtime {
 		return false, nil
 	}
-	if log, ok := n.fs.cfg.Service.(WriteLog); ok && len(runs) > 0 {
+	if log := n.fs.writeLog; log != nil && len(runs) > 0 {
 		ranges, known, err := log.Written(ctx, n.ino, was.Version, is.Version)
 		if known || err != nil {
 			return slices.ContainsFunc(runs, func(r run) bool { return overlapsAny(ranges, r) }), err

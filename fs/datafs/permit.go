@@ -53,8 +53,8 @@ func (s *shared) permit(ctx context.Context, a file.Access) error {
 	if !s.restricted(who) {
 		return nil
 	}
-	permits, ok := s.cfg.Service.(Permits)
-	if !ok {
+	permits := s.permits
+	if permits == nil {
 		return dc.Errorf(dc.Denied, "", a.Ino.String(), "the service cannot check the policy")
 	}
 	path, err := permits.Permit(ctx, a)

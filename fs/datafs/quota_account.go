@@ -221,7 +221,7 @@ func (a *quotaAccount) refresh(ctx context.Context, near file.Ino, included file
 }
 
 func (f *FS) quotaUsage(ctx context.Context, dir, near file.Ino, last file.QuotaUsage) (file.QuotaUsage, error) {
-	if service, ok := f.cfg.Service.(QuotaReader); ok {
+	if service := f.quotaReader; service != nil {
 		return service.QuotaUsage(ctx, dir, near, last)
 	}
 	return last, dc.Errorf(dc.Unsupported, "quota", "", "the service has no quotas")
@@ -229,7 +229,7 @@ func (f *FS) quotaUsage(ctx context.Context, dir, near file.Ino, last file.Quota
 
 // commitDeferred waits until this node's changes in trees with write-back are committed.
 func (f *FS) commitDeferred(ctx context.Context) error {
-	if log, ok := f.cfg.Service.(interface{ Flush(context.Context) error }); ok {
+	if log := f.flusher; log != nil {
 		return log.Flush(ctx)
 	}
 	return nil

@@ -37,10 +37,10 @@ type inodeRestart struct {
 // or at their first use, and done is called when the background is done.
 func (f *FS) Resume(state json.RawMessage, done func()) {
 	var saved savedState
-	service, able := f.cfg.Service.(Resumer)
-	planned := able && json.Unmarshal(state, &saved) == nil
+	service := f.resumer
+	planned := service != nil && json.Unmarshal(state, &saved) == nil
 	if !planned {
-		if saved = (savedState{}); able {
+		if saved = (savedState{}); service != nil {
 			saved = f.recorded()
 		}
 	}

@@ -101,7 +101,7 @@ func (n *inode) checkPages(ctx context.Context, version uint64) (err error) {
 	}
 	n.pages.Share() // pages that are read from now on get twins
 	checked := &twins.Doubt{}
-	if log, ok := n.fs.cfg.Service.(WriteLog); ok && p.Mappable() && paged != 0 {
+	if log := n.fs.writeLog; log != nil && p.Mappable() && paged != 0 {
 		if checked.Changed, checked.Known, err = log.Written(ctx, n.ino, paged, version); err != nil {
 			return err
 		}

@@ -18,8 +18,8 @@ func (f *FS) rollBack(ctx context.Context, dir file.Ino, args []string) error {
 	if err != nil {
 		return err
 	}
-	cloner, ok := f.cfg.Service.(TreeCloner)
-	if !ok {
+	cloner := f.cloner
+	if cloner == nil {
 		return dc.Errorf(dc.Unsupported, "rollback", "", "the service has no clones")
 	}
 	progress := &rollback.Progress{}

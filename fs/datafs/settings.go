@@ -39,8 +39,8 @@ func (s setting) set(f *FS, ctx context.Context, dir file.Ino, args []string) er
 }
 
 func (f *FS) configure(ctx context.Context, dir file.Ino, change file.Settings) error {
-	service, ok := f.cfg.Service.(Configurer)
-	if !ok {
+	service := f.configurer
+	if service == nil {
 		return dc.Errorf(dc.Unsupported, "configure", "", "the service has no settings")
 	}
 	if err := f.keepOrder(ctx, nil); err != nil {

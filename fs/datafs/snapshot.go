@@ -48,8 +48,8 @@ func (f *FS) dropSnapshot(ctx context.Context, dir file.Ino, args []string) erro
 }
 
 func (f *FS) snapshotArgs(args []string) (_ Snapshotter, name string, err error) {
-	service, ok := f.cfg.Service.(Snapshotter)
-	if !ok {
+	service := f.snapshotter
+	if service == nil {
 		return nil, "", dc.Errorf(dc.Unsupported, "snapshot", "", "the service has no snapshots")
 	}
 	if name, err = oneName(args); err == nil && file.HiddenSnapshot(name) {

@@ -77,7 +77,7 @@ type snapshotNode struct {
 }
 
 func newSnapshotFS(f *FS) *snapshotFS {
-	service, _ := f.cfg.Service.(Snapshotter)
+	service := f.snapshotter
 	return &snapshotFS{
 		readOnlyFS: readOnlyFS{fuse.NewDefaultRawFileSystem()}, fs: f, service: service,
 		nodes: map[uint64]*snapshotNode{}, files: map[uint64]*snapshotHandle{}, dirs: map[uint64]*dirHandle{},

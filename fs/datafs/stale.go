@@ -57,7 +57,7 @@ func (f *FS) makeStale(ino file.Ino, s staleFile) {
 
 // makeFailedTreesStale comes before the first request. The handles stay stale when the loss is acknowledged.
 func (f *FS) makeFailedTreesStale() {
-	if service, ok := f.cfg.Service.(interface{ FailedInodes() []file.Ino }); ok {
+	if service := f.failures; service != nil {
 		for _, tree := range service.FailedInodes() {
 			f.makeStale(tree, staleFile{f.first, staleWriteback})
 		}

@@ -89,8 +89,8 @@ func (f *FS) statAbove(ctx context.Context, ino file.Ino) (file.Attr, error) {
 // statAboveRemoval is statAbove for a directory above dir. If that does not answer and the cluster has never had a
 // trash, it returns the zero Attr too.
 func (f *FS) statAboveRemoval(ctx context.Context, dir, ino file.Ino) (file.Attr, error) {
-	finder, ok := f.cfg.Service.(TrashFinder)
-	if !ok || ino.Slot() == dir.Slot() || f.trash.seen.Load() {
+	finder := f.trashFinder
+	if finder == nil || ino.Slot() == dir.Slot() || f.trash.seen.Load() {
 		return f.statAbove(ctx, ino)
 	}
 	if time.Since(timeOf(f.trash.silent.Load())) > failureRecent {
@@ -208,7 +208,7 @@ func (f *FS) unlinkTree(ctx context.Context, dir file.Ino, name string) (gone fi
 		top, _ = f.cfg.Service.Lookup(ctx, dir, name) // RemoveTree reports what is wrong
 	}
 	gone, err = f.cfg.Service.RemoveTree(ctx, dir, name)
-	if moves, ok := f.cfg.Service.(Moves); ok && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
+	if moves := f.moves; moves != nil && err == nil && top.IsDir() && !f.guest && f.kernel.Knows(top.Ino) {
 		f.followMove(f.asNode(ctx), moves, top.Ino)
 	}
 	return gone, err

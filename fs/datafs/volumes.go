@@ -209,9 +209,9 @@ func ignoreExists(err error) error {
 func (f *FS) BeginTask(g *synth.Guest, handedOver bool) {
 	f.Attempts.BeginTask(g, handedOver)
 	f.fence, f.pages.root = g.Fence, g.Root
-	opens, ok := f.cfg.Service.(interface{ Opened(file.Ino) })
+	opens := f.opens
 	for _, v := range g.Volumes {
-		if ok && !v.Dir {
+		if opens != nil && !v.Dir {
 			opens.Opened(file.Ino(v.Ino))
 			f.volumeFiles = append(f.volumeFiles, file.Ino(v.Ino))
 		}

@@ -49,7 +49,7 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 			return nil, err
 		}
 		var w file.Watch
-		if service, ok := f.cfg.Service.(watchResumer); ok && resumed {
+		if service := f.watchResumer; service != nil && resumed {
 			w, err = service.ResumeWatch(dc.WithPrincipal(ctx, who), dir, saved.Plain, saved.Position)
 		} else {
 			saved.Plain = who.UID == 0 && !synth.Privileged(ctx)
@@ -71,15 +71,15 @@ func (f *FS) watchFile(key string, dir file.Ino) synth.File {
 // watchPosition returns nil if the service cannot resume w.
 func (f *FS) watchPosition(w file.Watch, plain bool) synth.Position {
 	resumable, ok := w.(file.ResumableWatch)
-	if _, resumes := f.cfg.Service.(watchResumer); !ok || !resumes {
+	if !ok || f.watchResumer == nil {
 		return nil
 	}
 	return func() (json.RawMessage, error) { return handover.Marshal(savedWatch{plain, resumable.Position()}) }
 }
 
 func (f *FS) startWatch(ctx context.Context, dir file.Ino, plain bool) (file.Watch, error) {
-	service, ok := f.cfg.Service.(Watcher)
-	if !ok {
+	service := f.watcher
+	if service == nil {
 		return nil, dc.Errorf(dc.Unsupported, "open", ".dc/watch", "the service reports no changes")
 	}
 	if err := cmp.Or(f.admit(ctx), f.permit(ctx, file.Access{Ino: dir, Want: file.MayRead})); err != nil {

@@ -72,7 +72,7 @@ func (d *deferredFiles) except(n *inode) []*inode {
 }
 
 func (f *FS) startWriteback(ctx context.Context) {
-	if f.writeback, _ = f.cfg.Service.(Writeback); f.writeback == nil {
+	if f.writeback == nil {
 		return
 	}
 	f.deferred.kick = make(chan struct{}, 1)
