@@ -63,6 +63,7 @@ func inAny(p string, rooms ...string) bool {
 }
 
 // libraries says which rooms may use which third-party library (or part of the standard one), and why.
+// The first entry that matches applies.
 var libraries = []struct {
 	prefix string
 	rooms  []string
@@ -72,6 +73,7 @@ var libraries = []struct {
 	{"github.com/hashicorp/raft", []string{"consensus", "tests"}, "agreement is consensus' alone: other rooms see commands and leaders"},
 	{"github.com/dgraph-io/badger", []string{"storage", "tests"}, "the disk is storage's alone"},
 	{"google.golang.org/grpc", []string{"srv", "consensus/transport", "ctl", "tests"}, "transport lives in srv and consensus/transport"},
+	{"github.com/prometheus/procfs", []string{"srv", "fs/datafs", "tests"}, "it parses /proc, and has no metrics"},
 	{"github.com/prometheus", []string{"srv", "tests"}, "metrics are gathered by the node and its trees"},
 	{
 		"os/exec",
@@ -102,14 +104,15 @@ var forbidden = []struct{ room, target, why string }{
 
 func TestLibrariesStayInTheirRooms(t *testing.T) {
 	for _, p := range packages(t) {
-		for _, lib := range libraries {
-			if inAny(p.ImportPath, lib.rooms...) {
-				continue
-			}
-			for _, imp := range p.Imports {
-				if imp == lib.prefix || strings.HasPrefix(imp, lib.prefix+"/") {
+		for _, imp := range p.Imports {
+			for _, lib := range libraries {
+				if imp != lib.prefix && !strings.HasPrefix(imp, lib.prefix+"/") {
+					continue
+				}
+				if !inAny(p.ImportPath, lib.rooms...) {
 					t.Errorf("%s imports %s, which only %v may: %s", p.ImportPath, imp, lib.rooms, lib.why)
 				}
+				break
 			}
 		}
 	}
