@@ -33,6 +33,9 @@ func (f *FS) replicateReplacing(ctx context.Context, from, to renameEnd) error {
 	if err != nil || len(single) == 0 {
 		return unlessUnreachable(err)
 	}
+	if theirs, err := f.singleBlocks(ctx, target.Ino); err == nil && len(theirs) > 0 { // the target is no safer
+		return nil
+	}
 	if a.Layout.Replicas() == 1 {
 		if !f.asksForSeveralCopies(ctx, file.Attr{Nlink: 1, Parent: to.dir}) {
 			return nil
