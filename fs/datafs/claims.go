@@ -297,7 +297,8 @@ func (f *FS) keepClaims(ctx context.Context) (open bool) {
 	return true
 }
 
-// missingClaims gives the claims that the file relies on and has lost, and tells whether unpublished writes have.
+// missingClaims gives the claims that the file relies on and has lost, and tells whether unpublished writes have,
+// or pages that may have been stored to.
 func (n *inode) missingClaims() (missing file.Claim, writes bool) {
 	if n.inUse.Load() == 0 {
 		return 0, false
@@ -308,7 +309,8 @@ func (n *inode) missingClaims() (missing file.Claim, writes bool) {
 	if !ok {
 		return 0, false
 	}
-	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, n.counted > 0 && buffer == 0
+	writes = buffer == 0 && (n.counted > 0 || n.pages.ReliesOnRecall())
+	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, writes
 }
 
 // Reclaim implements file.ClaimHolder.

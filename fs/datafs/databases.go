@@ -48,6 +48,7 @@ func (f *FS) testLock(ctx context.Context, in *fuse.LkIn) (file.Lock, bool, erro
 	if h == nil || !mayBePresence(l) || l.Start != sqlitePresenceByte {
 		return f.cfg.Service.Conflict(ctx, l)
 	}
+	h.triedFirst.Store(true)
 	pause := retry.Backoff{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	for began := time.Now(); ; {
 		held, found, err := f.cfg.Service.Conflict(ctx, l)
@@ -68,6 +69,9 @@ func (f *FS) testLock(ctx context.Context, in *fuse.LkIn) (file.Lock, bool, erro
 // checkPresence after the grant, and end when it has kept the lock or given it back.
 func (h *handle) beginPresence(ctx context.Context, thread uint32, l file.Lock) (end func(), _ error) {
 	n := h.inode
+	if mayBePresence(l) && l.Exclusive {
+		h.triedFirst.Store(true)
+	}
 	if !mayBePresence(l) || l.Exclusive {
 		return func() {}, nil
 	}
@@ -94,7 +98,8 @@ func (h *handle) checkPresence(ctx context.Context, thread uint32, l file.Lock) 
 		n.withPresence(func(p *presence) { p.rebuiltBy = h.view })
 		return nil
 	}
-	if h.hasNeighbour(l) {
+	// Both databases try to be the first before they join. That call may have gone to an earlier daemon.
+	if !h.triedFirst.Load() && !h.isInherited() || h.hasNeighbour(l) {
 		return nil
 	}
 	name, is := n.databaseName(thread, l)
@@ -173,7 +178,7 @@ func (h *handle) refuseDatabase(name string) error {
 
 // leaveDatabase comes before an owner gives up all its locks, which it has taken through h. The next user of a database
 // rebuilds the mapped file from the others, and SQLite closes its log only afterwards. So what the same task has
-// written to any file is published first.
+// written in that directory is published first.
 func (h *handle) leaveDatabase(ctx context.Context, all file.Lock) {
 	holds := func(at uint64) bool {
 		all.Start, all.End = at, at
@@ -182,9 +187,11 @@ func (h *handle) leaveDatabase(ctx context.Context, all file.Lock) {
 	if all.Flock || !h.pages.Follows() || !holds(sqlitePresenceByte) && !holds(lmdbPresenceByte) || holds(file.LockEnd) {
 		return
 	}
-	_ = h.view.flushWhere(ctx, func(n *inode) bool { // the close of that file reports an error
+	dir, byTask := h.inode.attr().Parent, func(w writer) bool { return w.task == h.task }
+	// After a failure, commits that were not synced may be missing, as after a crash.
+	_ = h.view.flushWhere(ctx, func(n *inode) bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		return n != h.inode && slices.ContainsFunc(n.writers, func(w writer) bool { return w.task == h.task })
+		return n != h.inode && n.last.Parent == dir && slices.ContainsFunc(n.writers, byTask)
 	})
 }

@@ -181,11 +181,13 @@ func (f *FS) claimOpen(ctx context.Context, in *fuse.InHeader, h *handle, fh uin
 	if err == nil && h.claims == file.ClaimExec && f.claims != nil {
 		err = h.inode.refresh(ctx) // a writer may have finished meanwhile
 	}
+	if err == nil {
+		err = h.inode.awaitStores(ctx, h.pages)
+	}
 	if err != nil {
 		f.Release(nil, &fuse.ReleaseIn{InHeader: *in, Fh: fh})
 		return err
 	}
-	h.inode.collectStores(ctx, h.pages)
 	if h.claims != 0 {
 		h.inode.mu.Lock()
 		defer h.inode.mu.Unlock()

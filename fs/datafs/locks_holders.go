@@ -27,9 +27,10 @@ type holderChecker interface {
 
 // handleLocks is what a handle keeps for lock calls.
 type handleLocks struct {
-	closed    atomic.Int64 // when a descriptor of it was last closed, by leaseclock.Now
-	failedTry atomic.Bool  // see noteOutcome
-	unmapped  atomic.Bool  // it has lost its locks, and nobody had the file mapped afterwards
+	closed     atomic.Int64 // when a descriptor of it was last closed, by leaseclock.Now
+	failedTry  atomic.Bool  // see noteOutcome
+	triedFirst atomic.Bool  // it has tested or tried an exclusive presence lock
+	unmapped   atomic.Bool  // it has lost its locks, and nobody had the file mapped afterwards
 }
 
 // holderEnding tells whether the holder of a lock has ended, or may be about to release it. It does not block.

@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -58,7 +59,9 @@ func (f *FS) checkFormerHolders(ctx context.Context, ino file.Ino) error {
 	if len(former) == 0 && !f.own.staleMappers.has(ino) {
 		return nil
 	}
-	if mapped, err := mappedFiles(context.WithoutCancel(ctx), true); err == nil && !mapped[ino] {
+	mapped, err := mappedFiles(context.WithoutCancel(ctx), true)
+	stillMaps := func(h *handle) bool { return mapped.through(h.view, ino) }
+	if err == nil && !mapped.through(f.own, ino) && !slices.ContainsFunc(former, stillMaps) {
 		f.own.staleMappers.forget(ino)
 		for _, h := range former {
 			h.unmapped.Store(true)

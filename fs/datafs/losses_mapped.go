@@ -94,7 +94,7 @@ func (l *losses) eachUnmapped(fn func(marks.Slot, *mappableFile)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for slot, m := range l.mappable {
-		if !mapped[m.ino] {
+		if mapped[m.ino] == nil {
 			fn(slot, m)
 		}
 	}

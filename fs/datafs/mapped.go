@@ -5,7 +5,9 @@ import (
 	"context"
 	"os"
 
+	"missingos/fs/datafs/internal/twins"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // writeBack takes pages that were stored to through a mapping. A drop may be waiting for it, so it waits for none.
@@ -55,6 +57,35 @@ func (n *inode) mergePages(ctx context.Context, p *connPages, off int64, data []
 				"that tells whose bytes are whose; lock what several writers change", refused[0])
 	}
 	return merged[:size], conflict, nil
+}
+
+// doubtPages follows a new grant of file.ClaimBuffer, under which the file is a. If the last one has ended without a
+// recall, pages without twins must not be written back over what others have changed since.
+func (n *inode) doubtPages(ctx context.Context, a file.Attr) error {
+	n.mu.Lock()
+	own := n.order.sentCtime != 0 && a.Ctime == n.order.sentCtime // a commit whose answer was lost
+	n.mu.Unlock()
+	for _, p := range n.pages.Conns() {
+		if since, overtaken := p.Overtaken(); overtaken && !own {
+			was := p.Twins.Doubt()
+			doubt, err := n.changesSince(ctx, since, a.Version)
+			if err != nil {
+				return err
+			}
+			p.Twins.ReplaceDoubt(was, doubt)
+		}
+	}
+	return nil
+}
+
+// changesSince finds out what pages of one version, or with 0 of any, lack of a later one.
+func (n *inode) changesSince(ctx context.Context, paged, version uint64) (doubt *twins.Doubt, err error) {
+	n.pages.Share() // pages that are read from now on get twins
+	doubt = &twins.Doubt{}
+	if log := n.fs.writeLog; log != nil && paged != 0 && n.pages.Mappable() {
+		doubt.Changed, doubt.Known, err = log.Written(ctx, n.ino, paged, version)
+	}
+	return doubt, err
 }
 
 // makeTwins gives each page of [from, to) that has no twin one with the file's present bytes.

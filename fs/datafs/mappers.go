@@ -3,6 +3,7 @@ package datafs
 import (
 	"context"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -102,12 +103,24 @@ func (f *FS) writableMapping(ino file.Ino) func(*procfs.ProcMap) bool {
 	}
 }
 
-// mappedFiles gives the inode numbers that any process has mapped. Some may be of other file systems.
-func mappedFiles(ctx context.Context, onlyShared bool) (map[file.Ino]bool, error) {
-	inos := map[file.Ino]bool{}
+// mappedInodes has the devices on which each inode number is mapped. Some are of other file systems.
+type mappedInodes map[file.Ino][]uint64
+
+// through tells whether a file is mapped through a connection, or through any if that cannot be told.
+func (m mappedInodes) through(view *FS, ino file.Ino) bool {
+	if m[ino] == nil {
+		return false
+	}
+	device, err := mounts.DeviceOf(view.pages.root)
+	return err != nil || slices.Contains(m[ino], device)
+}
+
+// mappedFiles gives what any process has mapped.
+func mappedFiles(ctx context.Context, onlyShared bool) (mappedInodes, error) {
+	inos := mappedInodes{}
 	_, err := findAnyMapping(ctx, func(m *procfs.ProcMap) bool {
 		if unix.Major(m.Dev) == 0 && (m.Perms.Shared || !onlyShared) && !sharedMemory.MatchString(m.Pathname) {
-			inos[file.Ino(m.Inode)] = true
+			inos[file.Ino(m.Inode)] = append(inos[file.Ino(m.Inode)], m.Dev)
 		}
 		return false
 	})
@@ -115,6 +128,11 @@ func mappedFiles(ctx context.Context, onlyShared bool) (map[file.Ino]bool, error
 		return nil, err
 	}
 	return inos, nil
+}
+
+// canInspect tells whether /proc shows the daemon the mappings of the process that has made an open.
+func canInspect(o *opener) bool {
+	return o.header.Pid != 0 && (os.Geteuid() == 0 || os.Geteuid() == int(o.header.Uid))
 }
 
 // A mapping is one that was found in /proc.

@@ -175,6 +175,9 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 	if overtaken, err = n.overtaken(ctx, c); err != nil {
 		return false, err
 	}
+	if err := n.doubtPages(ctx, a); err != nil {
+		return false, err
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.sawLocked(a)

@@ -179,7 +179,9 @@ func (h *handle) pagesAfterLock(ctx context.Context, thread uint32) error {
 	if err := h.admitMapping(ctx, thread); err != nil {
 		return err
 	}
-	h.inode.collectStores(ctx, h.pages)
+	if err := h.inode.awaitStores(ctx, h.pages); err != nil {
+		return err
+	}
 	return h.inode.catchUp(ctx, h.pages)
 }
 

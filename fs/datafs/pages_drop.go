@@ -6,6 +6,7 @@ import (
 	"context"
 	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -44,6 +45,20 @@ func (n *inode) updateOthers(ctx context.Context, by *connPages) {
 // tells whether they have.
 func (n *inode) collectStores(ctx context.Context, by *connPages) bool {
 	return n.awaitEach(ctx, by, n.pages.WithStores(by), n.dropPages)
+}
+
+// awaitStores is collectStores for a caller that holds no page, and so can wait for as long as ctx lasts.
+func (n *inode) awaitStores(ctx context.Context, by *connPages) error {
+	for _, p := range n.pages.WithStores(by) {
+		select {
+		case <-n.inBackground(p, n.dropPages): // it fails early only if the connection is gone
+		case <-ctx.Done():
+		}
+		if err := dropError(n.ino, ctx.Err()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // followChange has the kernels take in another node's change: they learn the size, and drop their pages.
@@ -210,7 +225,7 @@ func (f *FS) tendPages(files []*inode) {
 	var unclaimed []*inode
 	for _, n := range files {
 		n.catchUpLater(n.pages.LackingWrites()...)
-		if n.staysUnclaimed() {
+		if n.staysUnclaimed() && canInspect(n.pagedBy.Load()) {
 			unclaimed = append(unclaimed, n)
 		}
 	}
@@ -220,7 +235,10 @@ func (f *FS) tendPages(files []*inode) {
 	f.blocks.background(func(ctx context.Context) {
 		mapped, err := mappedFiles(ctx, false)
 		for _, n := range unclaimed {
-			if err == nil && !mapped[n.ino] {
+			isMapped := func(p *connPages) bool { return mapped.through(p.Key, n.ino) }
+			if err != nil {
+				n.unclaimed.Store(0) // so that it is looked at again
+			} else if !slices.ContainsFunc(n.pages.Conns(), isMapped) {
 				n.cutOff.Store(true)
 				_ = n.dropAllPages(ctx) // they go at the latest when the claim is back
 			}

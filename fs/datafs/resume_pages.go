@@ -86,7 +86,7 @@ func (h *handle) resumePages(s savedHandle, of savedFile, first bool) {
 }
 
 // checkPages compares the inherited pages of the node's own mount with the file's present version.
-func (n *inode) checkPages(ctx context.Context, version uint64) (err error) {
+func (n *inode) checkPages(ctx context.Context, version uint64) error {
 	for _, p := range n.pages.Conns() {
 		p.Loaded(version)
 	}
@@ -99,12 +99,9 @@ func (n *inode) checkPages(ctx context.Context, version uint64) (err error) {
 		p.Twins.ReplaceDoubt(unchecked, nil)
 		return nil
 	}
-	n.pages.Share() // pages that are read from now on get twins
-	checked := &twins.Doubt{}
-	if log := n.fs.writeLog; log != nil && p.Mappable() && paged != 0 {
-		if checked.Changed, checked.Known, err = log.Written(ctx, n.ino, paged, version); err != nil {
-			return err
-		}
+	checked, err := n.changesSince(ctx, paged, version)
+	if err != nil {
+		return err
 	}
 	p.Twins.ReplaceDoubt(unchecked, checked)
 	return nil

@@ -194,6 +194,10 @@ func TestOnlyOneConnectionGetsThePresenceLocksOfADatabase(t *testing.T) {
 			}
 			first, neighbour, other := open(t, a, unix.O_RDWR, 0), open(t, a, unix.O_RDWR, 0), open(t, b, unix.O_RDWR, 0)
 			check(t, errors.Join(set(first, unix.F_WRLCK), set(first, unix.F_RDLCK), set(neighbour, unix.F_RDLCK)))
+			check(t, errors.Join(set(other, unix.F_RDLCK), set(other, unix.F_UNLCK))) // no database begins so
+			if err := set(other, unix.F_WRLCK); !errors.Is(err, unix.EAGAIN) {
+				t.Errorf("the try to be the first: %v", err)
+			}
 			if err := set(other, unix.F_RDLCK); !errors.Is(err, file.want) {
 				t.Errorf("the lock of another connection: %v, want %v", err, file.want)
 			}
@@ -279,4 +283,36 @@ func TestANodeThatIsCutOffStopsSendingOldPages(t *testing.T) {
 		return nil
 	})
 	c.Deafen(2, false)
+}
+
+// The only writer's pages have no twins, and its claim ends without a recall.
+func TestAStoreUndoesNoWriteAfterTheClaimWasLost(t *testing.T) {
+	c := datatest.New(t, 3, datatest.LongLeases())
+	a, b := mount(t, c, 2), mount(t, c, 1)
+	t.Run("to a new leader", func(t *testing.T) {
+		write(t, a+"/f", "...")
+		store := child(t, storePath+"="+a+"/f")
+		store("0")
+		for _, g := range c.Groups {
+			g.Resign()
+			g.Lead()
+		}
+		writeAt(t, b+"/f", "B", 1)
+		wantAnswer(t, store("sync"), "<nil>")
+		wantContent(t, b+"/f", "SB.")
+	})
+	t.Run("to a partition", func(t *testing.T) {
+		rest := strings.Repeat(".", os.Getpagesize()-2)
+		write(t, a+"/g", ".."+rest+".")
+		store := child(t, storePath+"="+a+"/g")
+		store(fmt.Sprint(0, os.Getpagesize()))
+		c.Deafen(2, true)
+		writeAt(t, b+"/g", "B", 1)
+		c.Deafen(2, false)
+		if answer := store("sync"); strings.Contains(answer, "<nil>") {
+			t.Errorf("the mapping process says %q, want an error", answer)
+		}
+		_ = syncPath(t, a+"/g") // it reports the loss too
+		wantContent(t, b+"/g", ".B"+rest+"S")
+	})
 }

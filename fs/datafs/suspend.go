@@ -120,7 +120,7 @@ func (f *FS) PrepareRestart(ctx context.Context) {
 	room := int64(twins.MaxHeapBytes)
 	for _, n := range files {
 		size := n.attr().Size
-		if !mapped[n.ino] || size > room || ctx.Err() != nil {
+		if mapped[n.ino] == nil || size > room || ctx.Err() != nil {
 			continue
 		}
 		room -= size

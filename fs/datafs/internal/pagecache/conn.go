@@ -23,6 +23,7 @@ type Conn[K comparable] struct {
 	has     State  // its pages and size lack nothing of this
 	fills   Fills  // counts the times that the kernel was given pages
 	emptied Fills  // of so many fills, no page is left
+	bare    Fills  // the last one whose pages got no twins
 
 	races
 	growth
@@ -123,6 +124,9 @@ func (c *Conn[K]) advanceLocked(from, to uint64) {
 func (c *Conn[K]) fillLocked() {
 	c.follows = true
 	c.fills++
+	if !c.needsTwinsLocked() {
+		c.bare = c.fills
+	}
 	if c.maps > 0 && c.file.mapper == nil {
 		c.file.mapper = c
 	}

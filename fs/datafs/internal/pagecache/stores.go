@@ -34,11 +34,32 @@ func (f *File[K]) Share() {
 
 // NeedsTwins tells whether pages that the kernel gets now may be written back after a write that they lack.
 func (c *Conn[K]) NeedsTwins() bool {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	return c.needsTwinsLocked()
+}
+
+func (c *Conn[K]) needsTwinsLocked() bool {
 	f := c.file
-	f.mu.Lock()
-	defer f.mu.Unlock()
 	otherWriter := func(o *Conn[K]) bool { return o != c && o.writers > 0 }
 	return c.maps > 0 && (f.shared || c.bypassingWriters > 0 || slices.ContainsFunc(f.conns, otherWriter))
+}
+
+func (c *Conn[K]) lacksTwinsLocked() bool { return c.maps > 0 && c.bare > c.emptied }
+
+// ReliesOnRecall tells whether the node must hear of another node's write before it happens, for pages without twins.
+func (f *File[K]) ReliesOnRecall() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return !f.shared && slices.ContainsFunc(f.conns, (*Conn[K]).lacksTwinsLocked)
+}
+
+// Overtaken tells whether such pages may lack a change that has come without that warning, and after which version.
+// Inherited pages of an unknown version are in doubt anyway.
+func (c *Conn[K]) Overtaken() (since uint64, is bool) {
+	c.file.mu.Lock()
+	defer c.file.mu.Unlock()
+	return c.has.version, c.lacksTwinsLocked() && c.has.version != 0 && c.has.version < c.file.version
 }
 
 // FollowRemote says that pages are dropped for another node's change, until done is called.

@@ -20,14 +20,14 @@ type Set struct {
 	pages map[int64]*twin // by offset
 	sums  pageSums        // of pages for whose twins there was no room
 	fills Mark
-	doubt *Doubt // nil unless the kernel has pages from an earlier daemon
+	doubt *Doubt // nil if the pages lack nothing
 }
 
 // A Mark is a moment in the life of a Set. It counts the pages that were read or written.
 type Mark uint64
 
-// A Doubt says what the pages may lack that an earlier daemon has given the kernel. One without a twin or a checksum
-// can be written back only if nobody else has changed that part of the file since.
+// A Doubt says what the pages may lack that the kernel got before a restart, or before the node lost its claim. One
+// without a twin or a checksum can be written back only if nobody else has changed that part of the file since.
 type Doubt struct {
 	Known   bool // otherwise any page may have changed
 	Changed []file.Range
