@@ -18,7 +18,7 @@ import (
 )
 
 // SQLite in WAL mode and LMDB coordinate their processes through a mapped file. Each process holds a shared fcntl lock
-// on one byte of it, the presence lock. The first takes that lock exclusively, rebuilds the content, and then shares it.
+// on one byte of it, the presence lock. The first takes that lock exclusively, rebuilds the content, and shares it.
 // The others trust what they find in their mapping, which is right only on the connection of the first. So all others
 // are refused the lock (docs/design/mount.md#shared-memory).
 const (
@@ -65,7 +65,7 @@ func (f *FS) testLock(ctx context.Context, in *fuse.LkIn) (file.Lock, bool, erro
 	}
 }
 
-// beginPresence comes before a lock is asked for, of whose bytes its owner holds none. Unless it fails, the caller calls
+// beginPresence comes before a lock is asked for, of whose bytes its owner holds none. If it works, the caller calls
 // checkPresence after the grant, and end when it has kept the lock or given it back.
 func (h *handle) beginPresence(ctx context.Context, thread uint32, l file.Lock) (end func(), _ error) {
 	n := h.inode

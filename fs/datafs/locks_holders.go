@@ -53,7 +53,7 @@ func (f *FS) holderEnding(held file.Lock, waited time.Duration) bool {
 	return waited < releaseDelay && leaseclock.Now()-time.Duration(h.closed.Load()) < releaseDelay
 }
 
-// ended tells that the task is dead or being killed. Its shim kills it at its deadline, also while the daemon is paused.
+// ended tells that the task is dead or being killed. Its shim kills it at its deadline, even if the daemon is paused.
 func (t *task) ended() bool {
 	if t == nil {
 		return false

@@ -29,8 +29,8 @@ func newSharingNode(t *testing.T) *cachingNode {
 	return n
 }
 
-// eachPair runs a test for each two connections of a node, with the path of one new file in both. With another node, that
-// is the second too.
+// eachPair runs a test for each two connections of a node, with the path of one new file in both. anotherNode lets
+// the second be on another node too.
 func (n *cachingNode) eachPair(t *testing.T, anotherNode bool, name string, test func(t *testing.T, a, b string)) {
 	for first, a := range n.writers() {
 		for second, b := range n.writers() {

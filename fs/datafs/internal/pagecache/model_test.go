@@ -11,7 +11,7 @@ import (
 	"missingos/fs/datafs/internal/twins"
 )
 
-// The model has a file, a kernel for each connection, and threads that make calls as package datafs answers them. A seed
+// The model has a file, a kernel for each connection, and threads that make calls as datafs answers them. A seed
 // interleaves the steps of the threads. Each thread counts up in a byte of its own in each page, so a byte that is too
 // small is stale or undone.
 const (
