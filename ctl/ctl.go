@@ -63,7 +63,7 @@ type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// Commands lists every command, in the order of the help.
+// Commands lists every command, in the order of the manual.
 func Commands() []*Command {
 	return slices.Concat(
 		endingWithin(printGrace, clusterCommands()...),
@@ -90,8 +90,13 @@ func Main(ctx context.Context, env *Env, args []string) int {
 		return ExitUsage
 	}
 	if len(args) == 0 {
-		writeOverview(env.Stderr)
+		writeFirstScreen(env.Stderr)
 		return ExitUsage
+	}
+	// The whole list would scroll the common commands off a terminal. A pipe to grep or less gets all of it.
+	if len(args) == 1 && args[0] == "--help" && writesToTerminal(env.Stdout) {
+		writeFirstScreen(env.Stdout)
+		return ExitDone
 	}
 	if slices.Contains([]string{"help", "-h", "--help", "-help"}, args[0]) {
 		return report(env, nil, help(env, args[1:]))
@@ -163,7 +168,7 @@ func globalFlags(env *Env, args []string) ([]string, error) {
 	addGlobals(fs, env)
 	if err := fs.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
-			return append([]string{"help"}, fs.Args()...), nil
+			return append([]string{"--help"}, fs.Args()...), nil
 		}
 		return nil, err
 	}
@@ -182,22 +187,20 @@ func find(args []string) (cmd *Command, rest []string) {
 	return nil, nil
 }
 
-// unknown says which verbs a noun has, or which nouns there are.
+// unknown suggests the nearest command, or says which verbs a noun has.
 func unknown(env *Env, args []string) int {
-	var verbs []string
-	for _, c := range Commands() {
-		if c.Noun == args[0] && c.Verb != "" {
-			verbs = append(verbs, c.Verb)
-		}
-	}
-	if len(verbs) == 0 {
-		fmt.Fprintf(env.Stderr, "dcctl: there is no command %q; `dcctl help` lists the commands\n", args[0])
-		return ExitUsage
+	commands := commandsOf(args[0])
+	if len(commands) == 0 {
+		return report(env, nil, noSuchCommand(args))
 	}
 	if len(args) > 1 && (args[1] == "-h" || args[1] == "--help" || args[1] == "help") {
 		return report(env, nil, help(env, args[:1]))
 	}
-	fmt.Fprintf(env.Stderr, "dcctl: %s needs one of: %s\n", args[0], strings.Join(verbs, " "))
+	if len(suggestCommands(args)) > 0 {
+		return report(env, nil, noSuchCommand(args))
+	}
+	fmt.Fprintf(env.Stderr, "dcctl: %s needs one of:\n", args[0])
+	writeList(env.Stderr, commands)
 	return ExitUsage
 }
 

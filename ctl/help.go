@@ -38,38 +38,28 @@ func help(env *Env, args []string) error {
 		writeCommand(env.Stdout, cmd)
 		return nil
 	}
-	n := 0
-	for _, c := range Commands() {
-		if c.Noun == args[0] {
-			fmt.Fprintf(env.Stdout, "  dcctl %-24s %s\n", c.Name(), c.Short)
-			n++
-		}
+	commands := commandsOf(args[0])
+	if len(commands) == 0 {
+		return noSuchCommand(args)
 	}
-	if n == 0 {
-		return usagef("there is no command %q; `dcctl help` lists the commands", args[0])
+	writeList(env.Stdout, commands)
+	if len(suggestCommands(args)) > 0 {
+		fmt.Fprintln(env.Stderr, "dcctl:", noSuchCommand(args))
 	}
 	return nil
 }
-
-const globalHelp = `Flags of every command:
-  --dir DIRECTORY    the data directory of a node or of a local cluster
-                     (default: $DC_DIR, /var/lib/dc or ./.dc-local)
-  --mount DIRECTORY  where /dc is mounted (default: $DC_MOUNT, the node's mount or /dc)
-  --json             print JSON instead of a table
-
-Exit status: 0 done, 1 failed, 2 wrong usage. A command's help lists any others.
-Most commands only read and write files under /dc. Their help shows how to do the same with echo and cat.
-`
 
 // helpWidth is the column at which help texts are wrapped.
 const helpWidth = 100
 
 // wrap breaks the lines of text that are longer than helpWidth at spaces. A continuation starts with indent.
-func wrap(text, indent string) string {
+func wrap(text, indent string) string { return wrapAt(helpWidth, text, indent) }
+
+func wrapAt(width int, text, indent string) string {
 	var out []string
 	for line := range strings.SplitSeq(text, "\n") {
-		for len(line) > helpWidth {
-			cut := strings.LastIndexByte(line[:helpWidth+1], ' ')
+		for len(line) > width {
+			cut := strings.LastIndexByte(line[:width+1], ' ')
 			if cut <= len(indent) {
 				break
 			}
@@ -79,16 +69,6 @@ func wrap(text, indent string) string {
 		out = append(out, line)
 	}
 	return strings.Join(out, "\n")
-}
-
-func writeOverview(w io.Writer) {
-	fmt.Fprintln(w, "dcctl controls a Missing OS cluster.\n\nusage: dcctl [--dir D] [--mount M] NOUN VERB ...")
-	fmt.Fprintln(w)
-	for _, c := range Commands() {
-		fmt.Fprintf(w, "  %-18s %s\n", c.Name(), c.Short)
-	}
-	fmt.Fprintln(w)
-	fmt.Fprint(w, globalHelp)
 }
 
 func usageLine(c *Command) string {
