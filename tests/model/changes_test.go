@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/file"
 )
 
 // The model keeps every version of a tree, so trees stay small.
@@ -267,7 +270,11 @@ func (f *fileTree) rollBack(snapshot string) error {
 		if wrong := got.differences(want, nil); len(wrong) > 0 {
 			return errors.New(strings.Join(wrong, "\n"))
 		}
-		return control(top+dir, "drop-snapshot "+undo[0].Name())
+		// A rollback that a planned restart has interrupted runs again, and takes a second snapshot.
+		if len(undo) > 1 && strings.HasPrefix(undo[1].Name(), file.UndoSnapshotPrefix) {
+			err = control(top+dir, "drop-snapshot "+undo[1].Name())
+		}
+		return cmp.Or(err, control(top+dir, "drop-snapshot "+undo[0].Name()))
 	})
 }
 
