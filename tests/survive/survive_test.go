@@ -113,9 +113,10 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop()
-	hostCtx, stopHost := context.WithCancel(ctx)
-	defer stopHost()
-	begin := func(ctx context.Context, s *service, w workload) {
+	stopClients := map[*service]context.CancelFunc{}
+	begin := func(s *service, w workload) {
+		ctx, cancel := context.WithCancel(ctx)
+		stopClients[s] = cancel
 		var begun atomic.Bool
 		for range w.clients {
 			own := rand.New(rand.NewPCG(r.Uint64(), 0))
@@ -132,10 +133,8 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 		if s.layout.stationary() {
 			s.node.Store(int32(node))
 		}
-		if s.layout == onHost {
-			begin(hostCtx, s, st.shared())
-		} else if s.layout != "" {
-			begin(ctx, s, st.shared())
+		if s.layout != "" {
+			begin(s, st.shared())
 		}
 	}
 	if st.idle {
@@ -144,7 +143,7 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 	// PostgreSQL is the first of the services and starts last, so that its buffered writes are fresh at the fault.
 	for _, s := range slices.Backward(services) {
 		if s.layout == "" {
-			begin(ctx, s, st.workload)
+			begin(s, st.workload)
 		}
 	}
 	if !st.idle {
@@ -159,9 +158,16 @@ func runStep(c *daemons.Cluster, services []*service, st step, node int, r *rand
 	c.T.Logf("%s: n%d is %s (%s)", began.Format(time.TimeOnly), node, st.fault.Name, st.workload.name)
 	st.fault.Do(c, node, r)
 	c.AwaitWhole()
-	stopHost() // nothing else ends a host process that has lost its locks, and new ones are refused while it lives
+	// Nothing else ends a host process that has lost its locks, and new ones are refused while it lives.
 	for _, s := range services {
+		if s.layout == onHost {
+			stopClients[s]()
+		}
+	}
+	// PostgreSQL comes last. Its recovery syncs a thousand files, which takes minutes beside the others' clients.
+	for _, s := range slices.Backward(services) {
 		s.verify(r)
+		stopClients[s]()
 	}
 	if c.T.Failed() {
 		c.T.FailNow()
