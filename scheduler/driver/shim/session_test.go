@@ -12,6 +12,7 @@ import (
 // An OCI runtime starts the command, in a session of its own, before it writes the pid file.
 func TestAHangUpBeforeThePidFileEndsTheCommand(t *testing.T) {
 	c := child{pidFile: t.TempDir() + "/pid"}
+	catchIgnoredSignals() // as the shim does, for the sake of nohup
 	start := func(script string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", "echo; "+script, c.pidFile)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
