@@ -84,6 +84,18 @@ func (m *module) breaksSince(old *apidiff.Module) []string {
 	return breaks
 }
 
+// additionsSince lists the exported names that are new. Each becomes a promise with the next release.
+func (m *module) additionsSince(old *apidiff.Module) []string {
+	var names []string
+	for _, c := range m.changesSince(old).Changes {
+		if name, added := strings.CutSuffix(c.Message, ": added"); added {
+			names = append(names, strings.TrimPrefix(name, "./"))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 // newRPCReports returns what apidiff would say if a method of a generated gRPC client interface were new. No other
 // exception is needed: apidiff accepts a new field in a protobuf message, and a new method in a generated server
 // interface, because that has an unexported method.

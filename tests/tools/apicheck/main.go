@@ -1,7 +1,7 @@
 // Apicheck fails if a program written against a release of a module may no longer compile. It compares the module's
 // exported API with a baseline file, using golang.org/x/exp/apidiff, and needs no git history.
 //
-//	apicheck DIR BASELINE...       compare the module in DIR with each baseline
+//	apicheck DIR BASELINE...       compare the module in DIR with each baseline, and print the names that the last lacks
 //	apicheck -record DIR BASELINE  write the API of the module in DIR to the baseline
 //
 // `make lint` runs the first form and `make api-baseline` the second.
@@ -12,7 +12,9 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
+	"path/filepath"
 	"strings"
 )
 
@@ -24,7 +26,7 @@ func main() {
 	case *recording && flag.NArg() == 2:
 		err = record(flag.Arg(0), flag.Arg(1))
 	case !*recording && flag.NArg() >= 2:
-		err = check(flag.Arg(0), flag.Args()[1:])
+		err = check(os.Stdout, flag.Arg(0), flag.Args()[1:])
 	default:
 		fmt.Fprintln(os.Stderr, "usage: apicheck DIR BASELINE...\n       apicheck -record DIR BASELINE")
 		os.Exit(2)
@@ -55,13 +57,13 @@ func record(dir, baseline string) error {
 	return os.WriteFile(baseline, file.Bytes(), 0o644)
 }
 
-func check(dir string, baselines []string) error {
+func check(out io.Writer, dir string, baselines []string) error {
 	api, err := load(dir)
 	if err != nil {
 		return err
 	}
 	var errs []error
-	for _, baseline := range baselines {
+	for i, baseline := range baselines {
 		file, err := os.ReadFile(baseline)
 		if err != nil {
 			return err
@@ -74,6 +76,13 @@ func check(dir string, baselines []string) error {
 			errs = append(errs, fmt.Errorf("these changes break programs written against %s:\n\t%s\n"+
 				"Keep the old declaration, and add a new function, an optional interface or an alias beside it",
 				baseline, strings.Join(breaks, "\n\t")))
+		}
+		if i == len(baselines)-1 {
+			names := api.additionsSince(old)
+			fmt.Fprintf(out, "exported names that are new since %s: %d\n", filepath.Base(baseline), len(names))
+			for _, name := range names {
+				fmt.Fprintf(out, "\t%s\n", name)
+			}
 		}
 	}
 	return errors.Join(errs...)

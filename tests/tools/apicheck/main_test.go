@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -89,10 +91,23 @@ func TestCheckReportsBreaksAndAllowsAdditions(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			err := check(writeModule(t, c.old, c.replacement), []string{baseline})
+			err := check(io.Discard, writeModule(t, c.old, c.replacement), []string{baseline})
 			if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
 		})
+	}
+}
+
+func TestCheckPrintsTheNamesThatAreNewSinceTheLastRelease(t *testing.T) {
+	first, last := filepath.Join(t.TempDir(), "first.gz"), filepath.Join(t.TempDir(), "last.gz")
+	var out strings.Builder
+	err := errors.Join(
+		record(writeModule(t, "var Default Row", ""), first),
+		record(writeModule(t, "", ""), last),
+		check(&out, writeModule(t, "func Open", "func Close() {}\nfunc Open"), []string{first, last}),
+	)
+	if want := "exported names that are new since last.gz: 1\n\tapi.Close\n"; err != nil || out.String() != want {
+		t.Errorf("got %q (%v), want %q", &out, err, want)
 	}
 }
