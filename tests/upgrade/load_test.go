@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // writerScript writes to all five stores of a mount until the file "stop" exists, and prints each write that was
@@ -129,32 +131,46 @@ func (l *load) acknowledged(m *machine) (writes []write) {
 func (l *load) verify() {
 	l.t.Helper()
 	total := 0
+	var readers errgroup.Group
+	readers.SetLimit(16)
 	for i, m := range l.nodes {
 		writes, mount := l.acknowledged(m), l.nodes[(i+1)%len(l.nodes)].mount()
 		messages := "\n" + l.read(mount+"/topics/load/log")
 		for _, w := range writes {
-			got, want := "", w.key+"\n"
-			switch w.tree {
-			case "topics":
-				got = strings.Repeat(want, strings.Count(messages, "\n"+want))
-			case "jobs":
-				dir := filepath.Join(mount, "jobs", w.key)
-				got, want = l.read(dir+"/wait")+l.read(dir+"/tasks/0/stdout"), "succeeded\n"+want
-			case "data":
-				want = strings.Repeat(want, 10000)
-				fallthrough
-			default:
-				got = l.read(filepath.Join(mount, w.tree, "load", w.key))
-			}
-			if got != want {
-				l.t.Fatalf("%v was acknowledged, and reads as %.100q", w, got)
-			}
+			readers.Go(func() error { return w.check(mount, messages) })
 		}
 		total += len(writes)
 	}
+	must(l.t, readers.Wait())
 	l.checkTaskWasLeftRunning()
 	l.output(newVersion, "group", "check")
 	l.t.Logf("%s: %d acknowledged writes are there", time.Now().Format(time.TimeOnly), total)
+}
+
+// check reads a write through a mount, or finds it among the topic's messages.
+func (w write) check(mount, messages string) error {
+	got, want := "", w.key+"\n"
+	files := []string{filepath.Join(mount, w.tree, "load", w.key)}
+	switch w.tree {
+	case "topics":
+		got, files = strings.Repeat(want, strings.Count(messages, "\n"+want)), nil
+	case "jobs":
+		dir := filepath.Join(mount, "jobs", w.key)
+		files, want = []string{dir + "/wait", dir + "/tasks/0/stdout"}, "succeeded\n"+want
+	case "data":
+		want = strings.Repeat(want, 10000)
+	}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		got += string(text)
+	}
+	if got != want {
+		return fmt.Errorf("%v was acknowledged, and reads as %.100q", w, got)
+	}
+	return nil
 }
 
 // taskStarts counts how often the task has begun.
