@@ -38,8 +38,8 @@ fill_rows() {
 	done
 	grep -q 'No space left on device' said || cat said
 }
-# stores writes a file that needs the space of deleted rows.
-stores() { head -c 40M /dev/urandom | dd of=$1 bs=1M iflag=fullblock conv=fsync status=none; }
+# stores writes a file that needs the space of deleted rows. An attempt is costly, so a pause follows a failed one.
+stores() { head -c 40M /dev/urandom | dd of=$1 bs=1M iflag=fullblock conv=fsync status=none || ! sleep 2; }
 empty() { rm -r $C/n$1/filler; }
 used() { du -xsm --exclude filler --exclude ballast --exclude dc $C/n$1 | cut -f 1; }
 says() { local text=$1; shift; "$@" > said 2>&1; grep -qF -- "$text" said || { cat said; false; }; }
