@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
 )
 
@@ -25,6 +26,7 @@ func build(t *testing.T) {
 	if err := binaries.Install(bin, binaries.Real); err != nil {
 		t.Fatal(err)
 	}
+	admit.Cluster(t, filepath.Dir(bin))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	t.Setenv("LC_ALL", "C")
 }

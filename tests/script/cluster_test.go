@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/images"
 	"missingos/tests/internal/localcluster"
@@ -26,7 +27,7 @@ import (
 
 const (
 	nodes           = 3
-	defaultClusters = 6 // that run at once
+	defaultClusters = 8 // that run at once, unless the machine is overloaded
 	dirPrefix       = "dc-script-"
 )
 
@@ -147,11 +148,13 @@ func up(t *testing.T, expected time.Duration) *cluster {
 // newCluster waits for a slot, and returns a cluster that has no nodes yet. It is removed when the test ends.
 func newCluster(t *testing.T, scale binaries.Scale, expected time.Duration) *cluster {
 	t.Helper()
+	t.Attr(admit.WaitingAttr, "slot")
 	c := clusterIn(fmt.Sprint(serial.Add(1)), programs(t, scale))
 	slots.acquire(expected)
+	t.Cleanup(slots.release)
+	admit.Cluster(t, filepath.Dir(c.Dir))
 	begin := time.Now()
 	t.Cleanup(func() {
-		defer slots.release()
 		if err := c.down(); err != nil {
 			t.Error(err)
 		}

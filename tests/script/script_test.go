@@ -158,7 +158,7 @@ func (r *scriptRun) session(ts *testscript.TestScript, neg bool, args []string) 
 		env = append(env, "DC"+strconv.Itoa(n)+"="+r.c.Mount(n))
 	}
 	begin := time.Now()
-	err = play(home, env, ts.ReadFile(args[0]), r.c.resume)
+	err = play(r.t, home, env, ts.ReadFile(args[0]), r.c.resume)
 	ts.Logf("session %s took %v", args[0], time.Since(begin).Round(time.Millisecond))
 	if err != nil {
 		// The cause stands on both sides of the logs, since a long output may be cut in the middle.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"testing"
 	"time"
 )
 
@@ -97,13 +98,14 @@ func script(steps []step, mark string) string {
 	var b strings.Builder
 	b.WriteString(prelude)
 	for i, s := range steps {
-		fmt.Fprintf(&b, "echo '%s begin %d'\n%s\n{ __status=$?; printf '\\n%s end %d %%d\\n' $__status; } 2>/dev/null\n", mark, i, s.command, mark, i)
+		fmt.Fprintf(&b, "echo '%s begin %d'; __began=$SECONDS\n%s\n", mark, i, s.command)
+		fmt.Fprintf(&b, "{ printf '\\n%s end %d %%d\\ntook %%d\\n' $? $((SECONDS - __began)); } 2>/dev/null\n", mark, i)
 	}
 	return b.String()
 }
 
 // play runs a session and reports where it differs from what is written. When it takes too long it is killed, after release was called.
-func play(dir string, env []string, text string, release func()) error {
+func play(t *testing.T, dir string, env []string, text string, release func()) error {
 	steps, err := parseSession(text)
 	if err != nil {
 		return err
@@ -136,7 +138,20 @@ func play(dir string, env []string, text string, release func()) error {
 	if err != nil {
 		return err
 	}
+	logSlowSteps(t, steps, string(printed), mark)
 	return compare(steps, killedNotice.ReplaceAllString(string(printed), ""), mark, hung)
+}
+
+// logSlowSteps shows where a session waits.
+func logSlowSteps(t *testing.T, steps []step, printed, mark string) {
+	const slowSeconds = 5
+	for i, s := range steps {
+		_, rest, _ := strings.Cut(printed, fmt.Sprintf("\n%s end %d ", mark, i))
+		var status, seconds int
+		if _, err := fmt.Sscanf(rest, "%d\ntook %d", &status, &seconds); err == nil && seconds >= slowSeconds {
+			t.Logf("line %d took %d s: %.160q", s.line, seconds, s.command)
+		}
+	}
 }
 
 // killedNotice is bash's report of a killed job. Bash may print it during any later command, even after `wait`.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"missingos/srv/node"
+	"missingos/tests/internal/admit"
 )
 
 const (
@@ -82,9 +83,11 @@ func withoutNodes(t *testing.T) *cluster {
 	}
 	t.Parallel()
 	needRelease(t)
+	t.Attr(admit.WaitingAttr, "build")
 	must(t, buildOnce())
 	root, err := os.MkdirTemp("", "dc-upgrade-") // the name of t.TempDir can be too long for a socket
 	must(t, err)
+	admit.Cluster(t, root)
 	c := &cluster{t: t, root: root}
 	t.Cleanup(c.close)
 	must(t, os.Chmod(root, 0o755))

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"missingos/srv/dcpb"
+	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
 	"missingos/tests/internal/netns"
 	"missingos/tests/need"
@@ -67,6 +68,7 @@ func Start(t *testing.T, scale binaries.Scale, bin string) *Cluster {
 		c.bin = filepath.Join(dir, "bin")
 		c.must(binaries.Install(c.bin, scale))
 	}
+	admit.Cluster(t, dir)
 	c.add(1, "init")
 	for node := 2; node <= Nodes; node++ {
 		var token string

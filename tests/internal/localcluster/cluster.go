@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/tests/internal/admit"
 	"missingos/tests/internal/binaries"
 )
 
@@ -57,6 +58,7 @@ func Start(t *testing.T, nodes int, dirVariable string) *Cluster {
 	if err := binaries.Install(c.Bin, binaries.Real); err != nil {
 		t.Fatal(err)
 	}
+	admit.Cluster(t, tmp)
 	if err := c.Up(nodes); err != nil {
 		t.Fatal(err)
 	}

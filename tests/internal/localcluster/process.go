@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+
+	"missingos/tests/internal/admit"
 )
 
 // InOwnProcess runs the test again in a process of its own, with the namespaces of unshare, and tells whether this is
@@ -25,6 +27,7 @@ func InOwnProcess(t *testing.T, dirVariable string, unshare uintptr) bool {
 	}
 	again := exec.Command(os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
 	again.Env, again.SysProcAttr = append(os.Environ(), inside+"=1"), &syscall.SysProcAttr{Unshareflags: unshare}
+	admit.Child(t, again)
 	out, err := again.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
 		t.Fatal(err)
