@@ -1,0 +1,9 @@
+package mixed
+
+import "testing"
+
+func TestPasses(t *testing.T) { t.Log("of no interest") }
+
+func TestSkips(t *testing.T) { t.Skip("it needs a tape drive") }
+
+func TestFails(t *testing.T) { t.Run("a/b", func(t *testing.T) { t.Error("the cause") }) }
