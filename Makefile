@@ -4,15 +4,21 @@ GO ?= go
 export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin
 # The binaries, lint and the tests use the same compiler settings, so each package is compiled once for all of them.
 export CGO_ENABLED := 0
-export GOFLAGS := $(filter-out -trimpath,$(shell PATH='$(PATH)' $(GO) env GOFLAGS 2>/dev/null)) -trimpath
+# The binaries are stripped, so debugging information would be made in vain. The compiler and the linker are faster
+# without garbage collections, and -toolexec keeps that setting from the tests.
+BUILD_FLAGS := -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=off GOMEMLIMIT=1GiB'
+export GOFLAGS := $(BUILD_FLAGS) $(subst $(BUILD_FLAGS),,$(shell PATH='$(PATH)' $(GO) env GOFLAGS 2>/dev/null))
 # Property tests use one seed, so a commit always gets the same verdict. The long tests use a random seed.
 export RAPID_SEED ?= 1
 test-long: export RAPID_SEED = 0
-# The compiler and the linters are faster with fewer garbage collections.
-build lint race-build: export GOGC ?= 300
+lint: export GOGC ?= 300
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one. Parallel tests mostly wait, so four run at once.
 TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1 -parallel 4
+# $(PART) runs a target's tests and records what they cost. .ci/run sets DC_TIMES, to report on all its steps at once.
+TIMED := $(CURDIR)/bin/test/timed
+TIMES := $(or $(DC_TIMES),$(CURDIR)/bin/test/times.json)
+PART = '$(TIMED)' '$(TIMES)' $@ $(TEST) -json
 VERSION ?= 0.14.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
@@ -43,8 +49,14 @@ RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_LISTS := tests/tools/race-skip tests/tools/race-long
 RACE_SKIP := $(shell grep -h '^[A-Z^]' $(RACE_LISTS) | paste -sd'|')
+list = $(shell PATH='$(PATH)' $(GO) list $1)
+RACED = $(shell PATH='$(PATH)' $(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
+# What `make test` runs: these packages in full, and these tests of tests/script. They need only Go and FUSE.
+QUICK := ./storage/machine/... ./scheduler ./scheduler/jobspec $(addprefix ./srv/,kv lock topic job meta)
+QUICK += ./tests/golden ./tests/compat
+QUICK_SCRIPTS := ^TestGuides$$/^README.md$$|^TestFaults$$/^leader$$
 # These run real daemons through faults, and spend much of their time waiting. The second kind uses `dcctl local up`.
-DAEMONS := $(addprefix missingos/tests/,linear model survive upgrade)
+DAEMONS := $(addprefix missingos/tests/,survive model linear upgrade)
 SCRIPT := $(addprefix missingos/tests/,script chaos backup kafka etcd)
 # This counts the calls that leases of a few milliseconds save, which it can only on an idle machine.
 QUIET := missingos/tests/trips
@@ -56,10 +68,10 @@ LONG_DAEMONS := $(SCRIPT) $(DAEMONS)
 LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build up down demo check test race test-long lint gen
-.PHONY: test-daemons test-packages test-script test-quiet
+.PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
+.PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: soak race-build share install uninstall package test-package
+.PHONY: soak share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
@@ -76,8 +88,10 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 deps-mount:
 	@tests/tools/deps mount
 
-build: ## bin/dcd, bin/dcctl, bin/dc-shim, bin/dc-s3 and bin/dc-ingress, static, with version and commit
+build-node:
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+
+build: build-node ## bin/dcd, bin/dcctl, bin/dc-shim, bin/dc-s3 and bin/dc-ingress, static, with version and commit
 	$(S3_BUILD) -o '$(CURDIR)/bin/' .
 
 # The manual and the completion scripts, which are made from the help of the programs.
@@ -112,36 +126,66 @@ test-package: ## install the deb on two machines with systemd, in namespaces; li
 up: deps-mount build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)
 
-down: build ## stop it (its data stay in DIR; `rm -rf` that to start afresh)
+down: build-node ## stop it (its data stay in DIR; `rm -rf` that to start afresh)
 	bin/dcctl local down --dir $(DIR)
 
-demo: deps-mount build ## the main job on real input, across all five trees, with a node killed in the middle
+demo: deps-mount build-node ## the main job on real input, across all five trees, with a node killed in the middle
 	tests/demo/run
+
+timed:
+	@$(GO) build -o '$(TIMED)' ./tests/internal/timed
 
 # The parts run one after the other. Linux shares the processors among sessions, and each daemon of `dcctl local up` is
 # one, so a dozen of them would starve the tests of other packages.
-test: deps build ## all but the long tests: real mounts, three-node clusters, faults, upgrades, simulation
-	@$(MAKE) --no-print-directory --keep-going -j1 test-daemons test-packages test-script test-quiet
+parts = $(if $(DC_TIMES),,: >'$(TIMES)'; trap "'$(TIMED)' '$(TIMES)'" EXIT;) \
+	$(MAKE) --no-print-directory --silent --keep-going -j1 $1
 
-test-daemons:
-	$(TEST) -p 3 -timeout 40m $(DAEMONS)
+test: deps-mount build-node timed ## a verdict in minutes; it needs only Go and FUSE, and no root
+	@$(call parts,test-core test-sim test-tour)
+	@echo "make test has passed. It leaves out the tests of the mount, the disk, Raft, tasks and dcctl, most faults,"
+	@echo "upgrades, other programs as clients, and the race detector. make test-all runs those, and needs root."
 
-test-packages:
-	$(TEST) -p 3 -timeout 40m $(filter-out $(DAEMONS) $(SCRIPT) $(QUIET),$(shell PATH='$(PATH)' $(GO) list ./...))
-	cd cmd/dc-s3 && $(TEST) ./gateway
+test-all: deps build timed ## the rest of what CI runs: faults, upgrades, real clients, the race detector (needs root)
+	@$(call parts,test-packages test-s3 test-unraced test-race test-daemons test-script test-quiet)
 
-test-script:
-	$(TEST) -p 2 -timeout 60m $(SCRIPT)
+race: deps timed ## the tests of the core packages under the race detector (part of test-all)
+	@$(call parts,test-race)
 
-test-quiet:
-	$(TEST) -p 1 $(QUIET)
+stress: ## one test many times, under load: RUN=TestFaults/leader [PKG=./tests/script] [COUNT=12] [JOBS=4]
+	@GO='$(GO)' tests/tools/stress '$(value RUN)' '$(PKG)' '$(COUNT)' '$(JOBS)'
 
-race: deps ## the tests of the core packages under the race detector
-	CGO_ENABLED=1 RAPID_CHECKS=20 $(TEST) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' \
-		$$($(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
+test-core: timed
+	$(PART) -p 3 -timeout 30m $(QUICK)
 
-race-build:
-	CGO_ENABLED=1 $(GO) build -race $(RACE)
+test-sim: timed
+	$(PART) -short ./tests/sim
+
+test-tour: timed
+	$(PART) -run '$(QUICK_SCRIPTS)' ./tests/script
+
+test-packages: timed
+	$(PART) -p 3 -timeout 40m \
+		$(filter-out $(call list,$(QUICK)) $(RACED) $(DAEMONS) $(SCRIPT) $(QUIET),$(call list,./...))
+
+test-s3: timed
+	cd cmd/dc-s3 && $(PART) ./gateway
+
+test-race: timed
+	CGO_ENABLED=1 RAPID_CHECKS=20 $(PART) -race -p 3 -timeout 60m -skip '$(RACE_SKIP)' $(RACED)
+
+# What test-race leaves out of its packages, or runs with fewer checks.
+test-unraced: timed
+	set -ef; tests=$$(tests/tools/unraced '$(RACE_SKIP)' $(filter-out $(call list,$(QUICK)),$(RACED))); \
+	$(PART) -p 3 -timeout 40m $$tests
+
+test-daemons: timed
+	$(PART) -p 3 -timeout 40m $(DAEMONS)
+
+test-script: timed
+	$(PART) -p 2 -timeout 60m -skip '$(QUICK_SCRIPTS)' $(SCRIPT)
+
+test-quiet: timed
+	$(PART) -p 1 $(QUIET)
 
 test-long: build ## every test with its long schedule and new seeds, and programs that people run
 	@tests/tools/deps long

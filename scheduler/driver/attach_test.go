@@ -46,7 +46,7 @@ func buildTicker(t *testing.T, debugger string) string {
 	skipUnderYama(t)
 	source, text, build := "ticker.c", tickerInC, []string{"gcc", "-g", "-pthread"}
 	if debugger == "dlv" {
-		source, text, build = "ticker.go", tickerInGo, []string{"go", "build"}
+		source, text, build = "ticker.go", tickerInGo, []string{"go", "build", "-gcflags=all=-dwarf=true"}
 	}
 	need.Program(t, debugger, build[0])
 	cmd := exec.Command(build[0], append(build[1:], "-o", "ticker", source)...)
