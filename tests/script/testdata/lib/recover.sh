@@ -18,6 +18,10 @@ move_one() {
 	sleep 0.3; false
 }
 place() { eventually move_one "$@"; }
+has_no_former_replica() {
+	local placed=$(dcctl status --json | jq --arg n $1 '[.groups[].replicas[] | select(.node == $n)] | length')
+	[ $(ls -d $C/n$1/groups/g* | wc -l) = $placed ]
+}
 # recover_with_kills kills `dcd recover` ever later after its report, until it finishes.
 recover_with_kills() {
 	local ms pid status
