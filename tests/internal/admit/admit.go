@@ -10,10 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // These attributes of a test (testing.T.Attr) tell tests/internal/timed how long it waited, and what its processes are.
@@ -25,6 +27,8 @@ const (
 const (
 	// maxLoad is the number of runnable threads for each processor above which the machine is overloaded.
 	maxLoad = 5
+	// Threads wake in bursts, so a machine that is idle for this share of the time is not overloaded either.
+	minIdle = 0.1
 	// The load is the mean of a second's samples. The kernel's own average takes a minute to follow a change.
 	samples = 20
 	// maxWait lets the tests go on, slowly, when other programs cause the load.
@@ -52,12 +56,17 @@ func Child(t *testing.T, cmd *exec.Cmd) {
 	Cluster(t, variable)
 }
 
+// inTurn keeps the tests of one process in order. Among many waiters, flock can starve one.
+var inTurn sync.Mutex
+
 func wait(t *testing.T, locks string, overloaded func() bool) {
 	t.Helper()
 	if err := os.MkdirAll(locks, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	queue, running := openLock(t, locks+"/queue"), openLock(t, locks+"/running")
+	inTurn.Lock()
+	defer inTurn.Unlock()
 	flock(t, queue, syscall.LOCK_EX)
 	defer flock(t, queue, syscall.LOCK_UN)
 	for began := time.Now(); time.Since(began) < maxWait; {
@@ -87,16 +96,22 @@ func flock(t *testing.T, f *os.File, how int) bool {
 	return err == nil
 }
 
-// overloaded watches the machine for a second.
+// overloaded watches the whole machine for a second, also if this process may use only some of its processors.
 func overloaded() bool {
-	sum := 0
-	for range samples {
-		time.Sleep(time.Second / samples)
-		var average float64
-		var runnable int
-		text, _ := os.ReadFile("/proc/loadavg") // without it the machine counts as idle
-		_, _ = fmt.Sscanf(string(text), "%f %f %f %d/", &average, &average, &average, &runnable)
-		sum += runnable - 1 // without this thread
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return false
 	}
-	return sum > samples*maxLoad*runtime.NumCPU()
+	var stats [samples]procfs.Stat
+	runnable := 0
+	for i := range stats {
+		time.Sleep(time.Second / samples)
+		if stats[i], err = proc.Stat(); err != nil {
+			return false
+		}
+		runnable += int(stats[i].ProcessesRunning) - 1 // without this thread
+	}
+	first, last := stats[0], stats[samples-1]
+	idle := (last.CPUTotal.Idle - first.CPUTotal.Idle) / float64(len(last.CPU))
+	return idle < minIdle && runnable > samples*maxLoad*len(last.CPU)
 }
