@@ -50,7 +50,7 @@ func newPart(title string, out, log io.Writer) *part {
 }
 
 // verboseLine matches what `go test` prints only with -v.
-var verboseLine = regexp.MustCompile(`^(=== (RUN|PAUSE|CONT|NAME|ATTR) |\s*--- (PASS|SKIP|FAIL): |PASS\n)`)
+var verboseLine = regexp.MustCompile(`^(=== (RUN|PAUSE|CONT|NAME|ATTR) |--- (PASS|SKIP|FAIL): |PASS\n)`)
 
 func (p *part) handleLine(line string) {
 	var e event
@@ -112,6 +112,12 @@ func (p *part) endLocked(r *run, result string, now time.Time) {
 		r.parent.Shared += r.Shared
 	}
 	output := r.output.String()
+	// Only a test's log is indented. Other lines may come from any goroutine, and explain another test's failure.
+	for line := range strings.Lines(output) {
+		if result != failed && r.parent != nil && !strings.HasPrefix(line, "    ") {
+			r.parent.output.WriteString(line)
+		}
+	}
 	switch {
 	case result == failed && r.Test != "":
 		fmt.Fprintf(p.out, "--- FAIL: %s (%.2fs)\n%s", r.Test, r.Elapsed.Seconds(), output)

@@ -47,9 +47,9 @@ func TestEachKindOfFailureIsShown(t *testing.T) {
 	out := timed(t, 1, file, "unit", "go", "test", "-json", "-vet=off", "-count=1",
 		"./testdata/mixed", "./testdata/crash", "./testdata/broken")
 	contains(t, out, "--- FAIL: TestFails/a/b", "the cause", "--- FAIL: TestCrashes", "panic: in another goroutine",
-		"undefined: missing", "broken [build failed]")
-	if strings.Contains(out, "of no interest") {
-		t.Errorf("the log of a test that has passed is in %q", out)
+		"from a library", "undefined: missing", "broken [build failed]")
+	if strings.Contains(out, "of no interest") || strings.Count(out, "--- FAIL") != 3 {
+		t.Errorf("more than the failures is in %q", out)
 	}
 	contains(t, timed(t, 128+9, file, "killed", "sh", "-c", "printf text; kill -9 $$"), "text")
 	timed(t, 0, file, "nothing", "true")

@@ -2,7 +2,10 @@ package mixed
 
 import "testing"
 
-func TestPasses(t *testing.T) { t.Log("of no interest") }
+func TestPasses(t *testing.T) {
+	t.Log("of no interest")
+	println("from a library")
+}
 
 func TestSkips(t *testing.T) { t.Skip("it needs a tape drive") }
 
