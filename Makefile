@@ -44,7 +44,7 @@ RELEASE ?= 0.13
 RELEASE_COMMIT ?= ca9196b7
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
-RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
+RACE := ./fs/... ./scheduler/... ./storage/... ./consensus/... ./srv/...
 # Packages and tests without concurrency are left out, and those of race-long are left to `make test-long`.
 RACE_PURE := /storage/machine/|/storage/text$$|/jsonfield$$|/scheduler$$|/scheduler/jobspec$$
 RACE_LISTS := tests/tools/race-skip tests/tools/race-long
@@ -71,7 +71,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: help deps build build-node up down demo check test test-all stress race test-long lint gen timed
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
-.PHONY: soak share install uninstall package test-package
+.PHONY: test-plain soak share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
@@ -146,7 +146,7 @@ test: deps-mount build-node timed ## a verdict in minutes; it needs only Go and 
 	@echo "upgrades, other programs as clients, and the race detector. make test-all runs those, and needs root."
 
 test-all: deps build timed ## the rest of what CI runs: faults, upgrades, real clients, the race detector (needs root)
-	@$(call parts,test-packages test-s3 test-unraced test-race test-daemons test-script test-quiet)
+	@$(call parts,test-plain test-race test-daemons test-script test-quiet)
 
 race: deps timed ## the tests of the core packages under the race detector (part of test-all)
 	@$(call parts,test-race)
@@ -161,10 +161,15 @@ test-sim: timed
 	$(PART) -short ./tests/sim
 
 test-tour: timed
-	$(PART) -run '$(QUICK_SCRIPTS)' ./tests/script
+	$(PART) -timeout 30m -run '$(QUICK_SCRIPTS)' ./tests/script
 
+# These may overlap, since they start few daemons. test-unraced mostly waits.
+test-plain:
+	$(MAKE) -j2 test-unraced test-packages test-s3
+
+# Outside CI, `make test` may have skipped most of tests/compat, for lack of root or of clients.
 test-packages: timed
-	$(PART) -p 3 -timeout 40m \
+	$(PART) -p 3 -timeout 40m $(if $(DC_CI),,./tests/compat) \
 		$(filter-out $(call list,$(QUICK)) $(RACED) $(DAEMONS) $(SCRIPT) $(QUIET),$(call list,./...))
 
 test-s3: timed
@@ -179,7 +184,7 @@ test-unraced: timed
 	$(PART) -p 3 -timeout 40m $$tests
 
 test-daemons: timed
-	$(PART) -p 3 -timeout 40m $(DAEMONS)
+	$(PART) -p 4 -timeout 40m $(DAEMONS)
 
 test-script: timed
 	$(PART) -p 2 -timeout 60m -skip '$(QUICK_SCRIPTS)' $(SCRIPT)

@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// ciSeeds are those of make test.
+// ciSeeds are those of CI.
 var ciSeeds = []uint64{31, 32, 74}
 
 const faultsPerRun = 6

@@ -34,6 +34,9 @@ func TestGuides(t *testing.T) {
 	for _, page := range []string{"README.md", "docs/programs.md", "docs/debugging.md", "docs/tutorial.md"} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
+			if licenses := "/usr/share/common-licenses"; page == "README.md" && !exists(licenses) {
+				need.Missing(t, "Debian's "+licenses)
+			}
 			followGuide(t, up(t, 20*time.Second), filepath.Join("../..", page))
 		})
 	}

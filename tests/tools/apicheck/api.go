@@ -93,7 +93,7 @@ func (m *module) additionsSince(old *apidiff.Module) []string {
 		}
 	}
 	slices.Sort(names)
-	return names
+	return slices.Compact(names)
 }
 
 // newRPCReports returns what apidiff would say if a method of a generated gRPC client interface were new. No other
