@@ -27,7 +27,7 @@ import (
 
 const (
 	nodes           = 3
-	defaultClusters = 8 // that run at once, unless the machine is overloaded
+	defaultClusters = 6 // that run at once, unless the machine is overloaded
 	dirPrefix       = "dc-script-"
 )
 
