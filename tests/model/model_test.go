@@ -3,6 +3,7 @@ package model
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -87,7 +88,7 @@ func run(t *testing.T, p plan) {
 		}
 	}
 	o.tell(event{Kind: stop})
-	o.mustDcctl(1, "data", "check", "--read")
+	o.checkData()
 	o.Await("all replicas to be compared", func() error {
 		_, err := o.Dcctl(2, "group", "check")
 		if err != nil && strings.Contains(err.Error(), "differ") {
@@ -106,6 +107,23 @@ func run(t *testing.T, p plan) {
 func (o *operator) mustDcctl(node int, args ...string) {
 	o.Await("dcctl "+strings.Join(args, " "), func() error {
 		_, err := o.Dcctl(node, args...)
+		return err
+	})
+}
+
+// onlyLeftovers matches a report of nothing but copies that no block's row names.
+var onlyLeftovers = regexp.MustCompile(`^(surplus\tblock \w+\tn\d has a surplus copy\n)+$`)
+
+// checkData accepts the copies that a fault has left behind, since a node deletes those only within an hour.
+func (o *operator) checkData() {
+	const foundProblems = 3 // the exit status of a check that has run to its end
+	o.Await("dcctl data check", func() error {
+		out, err := o.Dcctl(1, "data", "check", "--read")
+		exit, ok := errors.AsType[*exec.ExitError](err)
+		if ok && exit.ExitCode() == foundProblems && onlyLeftovers.MatchString(out) {
+			o.T.Log(out)
+			return nil
+		}
 		return err
 	})
 }
