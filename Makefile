@@ -210,8 +210,7 @@ long-daemons:
 	$(LONG_TEST) -p 2 -failfast $(LONG_DAEMONS)
 
 long-packages:
-	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS), \
-		$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
+	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS),$(call list,-tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
 	cd cmd/dc-s3 && $(LONG_TEST) ./gateway
 	tests/software/run bin
