@@ -80,6 +80,7 @@ type AdminStatusReply struct {
 	FormatVersion string                 `protobuf:"bytes,30,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // the release whose formats the cluster writes
 	Finalized     bool                   `protobuf:"varint,31,opt,name=finalized,proto3" json:"finalized,omitempty"`                             // it is the release of the answering daemon
 	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                              // CLUSTER/ID of the backup whose blocks are not all back
+	Tolerance     *Tolerance             `protobuf:"bytes,100,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                             // absent if stale
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +192,178 @@ func (x *AdminStatusReply) GetRestoring() string {
 	return ""
 }
 
+func (x *AdminStatusReply) GetTolerance() *Tolerance {
+	if x != nil {
+		return x.Tolerance
+	}
+	return nil
+}
+
+// Tolerance is how many more nodes may fail, whichever they are, while the cluster still serves everything.
+type Tolerance struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Failures      *uint32                `protobuf:"varint,1,opt,name=failures,proto3,oneof" json:"failures,omitempty"` // always present, so that JSON shows a zero
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`            // why it is no more
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tolerance) Reset() {
+	*x = Tolerance{}
+	mi := &file_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tolerance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tolerance) ProtoMessage() {}
+
+func (x *Tolerance) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tolerance.ProtoReflect.Descriptor instead.
+func (*Tolerance) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Tolerance) GetFailures() uint32 {
+	if x != nil && x.Failures != nil {
+		return *x.Failures
+	}
+	return 0
+}
+
+func (x *Tolerance) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type ReplicasRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Setting       string                 `protobuf:"bytes,2,opt,name=setting,proto3" json:"setting,omitempty"` // 3, 5 or auto; empty: stays
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicasRequest) Reset() {
+	*x = ReplicasRequest{}
+	mi := &file_admin_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicasRequest) ProtoMessage() {}
+
+func (x *ReplicasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicasRequest.ProtoReflect.Descriptor instead.
+func (*ReplicasRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ReplicasRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ReplicasRequest) GetSetting() string {
+	if x != nil {
+		return x.Setting
+	}
+	return ""
+}
+
+type ReplicasReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Setting       string                 `protobuf:"bytes,1,opt,name=setting,proto3" json:"setting,omitempty"`
+	Replicas      uint32                 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"` // what the setting means now
+	FullMembers   uint32                 `protobuf:"varint,3,opt,name=full_members,json=fullMembers,proto3" json:"full_members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicasReply) Reset() {
+	*x = ReplicasReply{}
+	mi := &file_admin_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicasReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicasReply) ProtoMessage() {}
+
+func (x *ReplicasReply) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicasReply.ProtoReflect.Descriptor instead.
+func (*ReplicasReply) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ReplicasReply) GetSetting() string {
+	if x != nil {
+		return x.Setting
+	}
+	return ""
+}
+
+func (x *ReplicasReply) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *ReplicasReply) GetFullMembers() uint32 {
+	if x != nil {
+		return x.FullMembers
+	}
+	return 0
+}
+
 // AdminLink is a direction between two nodes in which calls fail or are very slow.
 type AdminLink struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -203,7 +376,7 @@ type AdminLink struct {
 
 func (x *AdminLink) Reset() {
 	*x = AdminLink{}
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -215,7 +388,7 @@ func (x *AdminLink) String() string {
 func (*AdminLink) ProtoMessage() {}
 
 func (x *AdminLink) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -228,7 +401,7 @@ func (x *AdminLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminLink.ProtoReflect.Descriptor instead.
 func (*AdminLink) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{2}
+	return file_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AdminLink) GetFrom() uint64 {
@@ -279,7 +452,7 @@ type AdminNode struct {
 
 func (x *AdminNode) Reset() {
 	*x = AdminNode{}
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +464,7 @@ func (x *AdminNode) String() string {
 func (*AdminNode) ProtoMessage() {}
 
 func (x *AdminNode) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +477,7 @@ func (x *AdminNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminNode.ProtoReflect.Descriptor instead.
 func (*AdminNode) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{3}
+	return file_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AdminNode) GetId() uint64 {
@@ -461,7 +634,7 @@ type AdminGroup struct {
 
 func (x *AdminGroup) Reset() {
 	*x = AdminGroup{}
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +646,7 @@ func (x *AdminGroup) String() string {
 func (*AdminGroup) ProtoMessage() {}
 
 func (x *AdminGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +659,7 @@ func (x *AdminGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminGroup.ProtoReflect.Descriptor instead.
 func (*AdminGroup) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{4}
+	return file_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AdminGroup) GetId() uint64 {
@@ -594,7 +767,7 @@ type AdminReplica struct {
 
 func (x *AdminReplica) Reset() {
 	*x = AdminReplica{}
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +779,7 @@ func (x *AdminReplica) String() string {
 func (*AdminReplica) ProtoMessage() {}
 
 func (x *AdminReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +792,7 @@ func (x *AdminReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminReplica.ProtoReflect.Descriptor instead.
 func (*AdminReplica) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{5}
+	return file_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AdminReplica) GetNode() uint64 {
@@ -678,7 +851,7 @@ type Receiving struct {
 
 func (x *Receiving) Reset() {
 	*x = Receiving{}
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -690,7 +863,7 @@ func (x *Receiving) String() string {
 func (*Receiving) ProtoMessage() {}
 
 func (x *Receiving) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -703,7 +876,7 @@ func (x *Receiving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receiving.ProtoReflect.Descriptor instead.
 func (*Receiving) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{6}
+	return file_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Receiving) GetFrom() uint64 {
@@ -751,7 +924,7 @@ type AdminCompareGroupRequest struct {
 
 func (x *AdminCompareGroupRequest) Reset() {
 	*x = AdminCompareGroupRequest{}
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +936,7 @@ func (x *AdminCompareGroupRequest) String() string {
 func (*AdminCompareGroupRequest) ProtoMessage() {}
 
 func (x *AdminCompareGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +949,7 @@ func (x *AdminCompareGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminCompareGroupRequest.ProtoReflect.Descriptor instead.
 func (*AdminCompareGroupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{7}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AdminCompareGroupRequest) GetHeader() *Header {
@@ -804,7 +977,7 @@ type AdminCompareGroupReply struct {
 
 func (x *AdminCompareGroupReply) Reset() {
 	*x = AdminCompareGroupReply{}
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +989,7 @@ func (x *AdminCompareGroupReply) String() string {
 func (*AdminCompareGroupReply) ProtoMessage() {}
 
 func (x *AdminCompareGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +1002,7 @@ func (x *AdminCompareGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminCompareGroupReply.ProtoReflect.Descriptor instead.
 func (*AdminCompareGroupReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{8}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AdminCompareGroupReply) GetIndex() uint64 {
@@ -867,7 +1040,7 @@ type AdminComparedReplica struct {
 
 func (x *AdminComparedReplica) Reset() {
 	*x = AdminComparedReplica{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1052,7 @@ func (x *AdminComparedReplica) String() string {
 func (*AdminComparedReplica) ProtoMessage() {}
 
 func (x *AdminComparedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +1065,7 @@ func (x *AdminComparedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminComparedReplica.ProtoReflect.Descriptor instead.
 func (*AdminComparedReplica) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AdminComparedReplica) GetNode() uint64 {
@@ -950,7 +1123,7 @@ type AdminTokenRequest struct {
 
 func (x *AdminTokenRequest) Reset() {
 	*x = AdminTokenRequest{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1135,7 @@ func (x *AdminTokenRequest) String() string {
 func (*AdminTokenRequest) ProtoMessage() {}
 
 func (x *AdminTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1148,7 @@ func (x *AdminTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminTokenRequest.ProtoReflect.Descriptor instead.
 func (*AdminTokenRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AdminTokenRequest) GetHeader() *Header {
@@ -1025,7 +1198,7 @@ type AdminTokenReply struct {
 
 func (x *AdminTokenReply) Reset() {
 	*x = AdminTokenReply{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1210,7 @@ func (x *AdminTokenReply) String() string {
 func (*AdminTokenReply) ProtoMessage() {}
 
 func (x *AdminTokenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1223,7 @@ func (x *AdminTokenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminTokenReply.ProtoReflect.Descriptor instead.
 func (*AdminTokenReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AdminTokenReply) GetToken() string {
@@ -1093,7 +1266,7 @@ type AdminDrainRequest struct {
 
 func (x *AdminDrainRequest) Reset() {
 	*x = AdminDrainRequest{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1278,7 @@ func (x *AdminDrainRequest) String() string {
 func (*AdminDrainRequest) ProtoMessage() {}
 
 func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1291,7 @@ func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainRequest.ProtoReflect.Descriptor instead.
 func (*AdminDrainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdminDrainRequest) GetHeader() *Header {
@@ -1157,7 +1330,7 @@ type AdminDrainReply struct {
 
 func (x *AdminDrainReply) Reset() {
 	*x = AdminDrainReply{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1342,7 @@ func (x *AdminDrainReply) String() string {
 func (*AdminDrainReply) ProtoMessage() {}
 
 func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,20 +1355,21 @@ func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainReply.ProtoReflect.Descriptor instead.
 func (*AdminDrainReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{16}
 }
 
 type AdminRemoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Node          string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // even if that costs a majority or a last copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AdminRemoveRequest) Reset() {
 	*x = AdminRemoveRequest{}
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1381,7 @@ func (x *AdminRemoveRequest) String() string {
 func (*AdminRemoveRequest) ProtoMessage() {}
 
 func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1394,7 @@ func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveRequest.ProtoReflect.Descriptor instead.
 func (*AdminRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14}
+	return file_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AdminRemoveRequest) GetHeader() *Header {
@@ -1237,6 +1411,13 @@ func (x *AdminRemoveRequest) GetNode() string {
 	return ""
 }
 
+func (x *AdminRemoveRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type AdminRemoveReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1245,7 +1426,7 @@ type AdminRemoveReply struct {
 
 func (x *AdminRemoveReply) Reset() {
 	*x = AdminRemoveReply{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +1438,7 @@ func (x *AdminRemoveReply) String() string {
 func (*AdminRemoveReply) ProtoMessage() {}
 
 func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +1451,7 @@ func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveReply.ProtoReflect.Descriptor instead.
 func (*AdminRemoveReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{18}
 }
 
 type AdminMoveGroupRequest struct {
@@ -1288,7 +1469,7 @@ type AdminMoveGroupRequest struct {
 
 func (x *AdminMoveGroupRequest) Reset() {
 	*x = AdminMoveGroupRequest{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1481,7 @@ func (x *AdminMoveGroupRequest) String() string {
 func (*AdminMoveGroupRequest) ProtoMessage() {}
 
 func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1494,7 @@ func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AdminMoveGroupRequest) GetHeader() *Header {
@@ -1373,7 +1554,7 @@ type AdminMoveGroupReply struct {
 
 func (x *AdminMoveGroupReply) Reset() {
 	*x = AdminMoveGroupReply{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1566,7 @@ func (x *AdminMoveGroupReply) String() string {
 func (*AdminMoveGroupReply) ProtoMessage() {}
 
 func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1579,7 @@ func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 type AdminDataStatusRequest struct {
@@ -1410,7 +1591,7 @@ type AdminDataStatusRequest struct {
 
 func (x *AdminDataStatusRequest) Reset() {
 	*x = AdminDataStatusRequest{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1603,7 @@ func (x *AdminDataStatusRequest) String() string {
 func (*AdminDataStatusRequest) ProtoMessage() {}
 
 func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1616,7 @@ func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataStatusRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AdminDataStatusRequest) GetHeader() *Header {
@@ -1458,7 +1639,7 @@ type AdminDataGroupsRequest struct {
 
 func (x *AdminDataGroupsRequest) Reset() {
 	*x = AdminDataGroupsRequest{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1651,7 @@ func (x *AdminDataGroupsRequest) String() string {
 func (*AdminDataGroupsRequest) ProtoMessage() {}
 
 func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1664,7 @@ func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AdminDataGroupsRequest) GetHeader() *Header {
@@ -1530,7 +1711,7 @@ type AdminDataGroupsReply struct {
 
 func (x *AdminDataGroupsReply) Reset() {
 	*x = AdminDataGroupsReply{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1542,7 +1723,7 @@ func (x *AdminDataGroupsReply) String() string {
 func (*AdminDataGroupsReply) ProtoMessage() {}
 
 func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,7 +1736,7 @@ func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsReply.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AdminDataGroupsReply) GetGroups() []*DataSpaceReply {
@@ -1576,7 +1757,7 @@ type AdminDataCheckRequest struct {
 
 func (x *AdminDataCheckRequest) Reset() {
 	*x = AdminDataCheckRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1769,7 @@ func (x *AdminDataCheckRequest) String() string {
 func (*AdminDataCheckRequest) ProtoMessage() {}
 
 func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1782,7 @@ func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AdminDataCheckRequest) GetHeader() *Header {
@@ -1637,7 +1818,7 @@ type AdminDataCheckReply struct {
 
 func (x *AdminDataCheckReply) Reset() {
 	*x = AdminDataCheckReply{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1830,7 @@ func (x *AdminDataCheckReply) String() string {
 func (*AdminDataCheckReply) ProtoMessage() {}
 
 func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1843,7 @@ func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckReply.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AdminDataCheckReply) GetPart() string {
@@ -1699,7 +1880,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xe4\x02\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x94\x03\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x12\n" +
@@ -1711,7 +1892,19 @@ const file_admin_proto_rawDesc = "" +
 	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12%\n" +
 	"\x0eformat_version\x18\x1e \x01(\tR\rformatVersion\x12\x1c\n" +
 	"\tfinalized\x18\x1f \x01(\bR\tfinalized\x12\x1c\n" +
-	"\trestoring\x18Z \x01(\tR\trestoring\"E\n" +
+	"\trestoring\x18Z \x01(\tR\trestoring\x12.\n" +
+	"\ttolerance\x18d \x01(\v2\x10.dc.v1.ToleranceR\ttolerance\"Q\n" +
+	"\tTolerance\x12\x1f\n" +
+	"\bfailures\x18\x01 \x01(\rH\x00R\bfailures\x88\x01\x01\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reasonB\v\n" +
+	"\t_failures\"R\n" +
+	"\x0fReplicasRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
+	"\asetting\x18\x02 \x01(\tR\asetting\"h\n" +
+	"\rReplicasReply\x12\x18\n" +
+	"\asetting\x18\x01 \x01(\tR\asetting\x12\x1a\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\x12!\n" +
+	"\ffull_members\x18\x03 \x01(\rR\vfullMembers\"E\n" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
@@ -1806,10 +1999,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05drain\x18\x03 \x01(\bR\x05drain\x12\"\n" +
 	"\fdecommission\x18\x04 \x01(\bR\fdecommission\"\x11\n" +
-	"\x0fAdminDrainReply\"O\n" +
+	"\x0fAdminDrainReply\"e\n" +
 	"\x12AdminRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"\x12\n" +
 	"\x10AdminRemoveReply\"\xc4\x01\n" +
 	"\x15AdminMoveGroupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
@@ -1838,12 +2032,13 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12.\n" +
-	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xe3\x05\n" +
+	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\x9d\x06\n" +
 	"\x05Admin\x12<\n" +
 	"\x06Status\x12\x19.dc.v1.AdminStatusRequest\x1a\x17.dc.v1.AdminStatusReply\x129\n" +
 	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x129\n" +
 	"\x05Drain\x12\x18.dc.v1.AdminDrainRequest\x1a\x16.dc.v1.AdminDrainReply\x12E\n" +
-	"\tMoveGroup\x12\x1c.dc.v1.AdminMoveGroupRequest\x1a\x1a.dc.v1.AdminMoveGroupReply\x12N\n" +
+	"\tMoveGroup\x12\x1c.dc.v1.AdminMoveGroupRequest\x1a\x1a.dc.v1.AdminMoveGroupReply\x128\n" +
+	"\bReplicas\x12\x16.dc.v1.ReplicasRequest\x1a\x14.dc.v1.ReplicasReply\x12N\n" +
 	"\fCompareGroup\x12\x1f.dc.v1.AdminCompareGroupRequest\x1a\x1d.dc.v1.AdminCompareGroupReply\x12<\n" +
 	"\x06Remove\x12\x19.dc.v1.AdminRemoveRequest\x1a\x17.dc.v1.AdminRemoveReply\x12A\n" +
 	"\n" +
@@ -1866,89 +2061,96 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_admin_proto_goTypes = []any{
 	(*AdminStatusRequest)(nil),       // 0: dc.v1.AdminStatusRequest
 	(*AdminStatusReply)(nil),         // 1: dc.v1.AdminStatusReply
-	(*AdminLink)(nil),                // 2: dc.v1.AdminLink
-	(*AdminNode)(nil),                // 3: dc.v1.AdminNode
-	(*AdminGroup)(nil),               // 4: dc.v1.AdminGroup
-	(*AdminReplica)(nil),             // 5: dc.v1.AdminReplica
-	(*Receiving)(nil),                // 6: dc.v1.Receiving
-	(*AdminCompareGroupRequest)(nil), // 7: dc.v1.AdminCompareGroupRequest
-	(*AdminCompareGroupReply)(nil),   // 8: dc.v1.AdminCompareGroupReply
-	(*AdminComparedReplica)(nil),     // 9: dc.v1.AdminComparedReplica
-	(*AdminTokenRequest)(nil),        // 10: dc.v1.AdminTokenRequest
-	(*AdminTokenReply)(nil),          // 11: dc.v1.AdminTokenReply
-	(*AdminDrainRequest)(nil),        // 12: dc.v1.AdminDrainRequest
-	(*AdminDrainReply)(nil),          // 13: dc.v1.AdminDrainReply
-	(*AdminRemoveRequest)(nil),       // 14: dc.v1.AdminRemoveRequest
-	(*AdminRemoveReply)(nil),         // 15: dc.v1.AdminRemoveReply
-	(*AdminMoveGroupRequest)(nil),    // 16: dc.v1.AdminMoveGroupRequest
-	(*AdminMoveGroupReply)(nil),      // 17: dc.v1.AdminMoveGroupReply
-	(*AdminDataStatusRequest)(nil),   // 18: dc.v1.AdminDataStatusRequest
-	(*AdminDataGroupsRequest)(nil),   // 19: dc.v1.AdminDataGroupsRequest
-	(*AdminDataGroupsReply)(nil),     // 20: dc.v1.AdminDataGroupsReply
-	(*AdminDataCheckRequest)(nil),    // 21: dc.v1.AdminDataCheckRequest
-	(*AdminDataCheckReply)(nil),      // 22: dc.v1.AdminDataCheckReply
-	nil,                              // 23: dc.v1.AdminNode.LabelsEntry
-	nil,                              // 24: dc.v1.AdminTokenRequest.LabelsEntry
-	(*Header)(nil),                   // 25: dc.v1.Header
-	(*DataSpaceReply)(nil),           // 26: dc.v1.DataSpaceReply
-	(*DataFinding)(nil),              // 27: dc.v1.DataFinding
-	(*DataMoveRequest)(nil),          // 28: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 29: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 30: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 31: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 32: dc.v1.DataPlannerReply
+	(*Tolerance)(nil),                // 2: dc.v1.Tolerance
+	(*ReplicasRequest)(nil),          // 3: dc.v1.ReplicasRequest
+	(*ReplicasReply)(nil),            // 4: dc.v1.ReplicasReply
+	(*AdminLink)(nil),                // 5: dc.v1.AdminLink
+	(*AdminNode)(nil),                // 6: dc.v1.AdminNode
+	(*AdminGroup)(nil),               // 7: dc.v1.AdminGroup
+	(*AdminReplica)(nil),             // 8: dc.v1.AdminReplica
+	(*Receiving)(nil),                // 9: dc.v1.Receiving
+	(*AdminCompareGroupRequest)(nil), // 10: dc.v1.AdminCompareGroupRequest
+	(*AdminCompareGroupReply)(nil),   // 11: dc.v1.AdminCompareGroupReply
+	(*AdminComparedReplica)(nil),     // 12: dc.v1.AdminComparedReplica
+	(*AdminTokenRequest)(nil),        // 13: dc.v1.AdminTokenRequest
+	(*AdminTokenReply)(nil),          // 14: dc.v1.AdminTokenReply
+	(*AdminDrainRequest)(nil),        // 15: dc.v1.AdminDrainRequest
+	(*AdminDrainReply)(nil),          // 16: dc.v1.AdminDrainReply
+	(*AdminRemoveRequest)(nil),       // 17: dc.v1.AdminRemoveRequest
+	(*AdminRemoveReply)(nil),         // 18: dc.v1.AdminRemoveReply
+	(*AdminMoveGroupRequest)(nil),    // 19: dc.v1.AdminMoveGroupRequest
+	(*AdminMoveGroupReply)(nil),      // 20: dc.v1.AdminMoveGroupReply
+	(*AdminDataStatusRequest)(nil),   // 21: dc.v1.AdminDataStatusRequest
+	(*AdminDataGroupsRequest)(nil),   // 22: dc.v1.AdminDataGroupsRequest
+	(*AdminDataGroupsReply)(nil),     // 23: dc.v1.AdminDataGroupsReply
+	(*AdminDataCheckRequest)(nil),    // 24: dc.v1.AdminDataCheckRequest
+	(*AdminDataCheckReply)(nil),      // 25: dc.v1.AdminDataCheckReply
+	nil,                              // 26: dc.v1.AdminNode.LabelsEntry
+	nil,                              // 27: dc.v1.AdminTokenRequest.LabelsEntry
+	(*Header)(nil),                   // 28: dc.v1.Header
+	(*DataSpaceReply)(nil),           // 29: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 30: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 31: dc.v1.DataMoveRequest
+	(*DataPlannerRequest)(nil),       // 32: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 33: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 34: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 35: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
-	25, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
-	3,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
-	4,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
-	2,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
-	23, // 4: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
-	5,  // 5: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
-	6,  // 6: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	25, // 7: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
-	9,  // 8: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	25, // 9: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	24, // 10: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
-	25, // 11: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	25, // 12: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	25, // 13: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	25, // 14: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	25, // 15: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
-	26, // 16: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
-	25, // 17: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	27, // 18: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 19: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	10, // 20: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	12, // 21: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	16, // 22: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	7,  // 23: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	14, // 24: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	18, // 25: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	21, // 26: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	19, // 27: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
-	28, // 28: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	29, // 29: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 30: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	11, // 31: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	13, // 32: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	17, // 33: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	8,  // 34: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	15, // 35: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	30, // 36: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	22, // 37: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	20, // 38: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	31, // 39: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	32, // 40: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	30, // [30:41] is the sub-list for method output_type
-	19, // [19:30] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	28, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
+	6,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
+	7,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
+	5,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
+	2,  // 4: dc.v1.AdminStatusReply.tolerance:type_name -> dc.v1.Tolerance
+	28, // 5: dc.v1.ReplicasRequest.header:type_name -> dc.v1.Header
+	26, // 6: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
+	8,  // 7: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
+	9,  // 8: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
+	28, // 9: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	12, // 10: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
+	28, // 11: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	27, // 12: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
+	28, // 13: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	28, // 14: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	28, // 15: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	28, // 16: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	28, // 17: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	29, // 18: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	28, // 19: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	30, // 20: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 21: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	13, // 22: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	15, // 23: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	19, // 24: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	3,  // 25: dc.v1.Admin.Replicas:input_type -> dc.v1.ReplicasRequest
+	10, // 26: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	17, // 27: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	21, // 28: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	24, // 29: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	22, // 30: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	31, // 31: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	32, // 32: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 33: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	14, // 34: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	16, // 35: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	20, // 36: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	4,  // 37: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
+	11, // 38: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	18, // 39: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	33, // 40: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	25, // 41: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	23, // 42: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	34, // 43: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	35, // 44: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	33, // [33:45] is the sub-list for method output_type
+	21, // [21:33] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -1958,13 +2160,14 @@ func file_admin_proto_init() {
 	}
 	file_data_service_proto_init()
 	file_header_proto_init()
+	file_admin_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

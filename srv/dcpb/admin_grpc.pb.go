@@ -25,6 +25,7 @@ const (
 	Admin_Token_FullMethodName        = "/dc.v1.Admin/Token"
 	Admin_Drain_FullMethodName        = "/dc.v1.Admin/Drain"
 	Admin_MoveGroup_FullMethodName    = "/dc.v1.Admin/MoveGroup"
+	Admin_Replicas_FullMethodName     = "/dc.v1.Admin/Replicas"
 	Admin_CompareGroup_FullMethodName = "/dc.v1.Admin/CompareGroup"
 	Admin_Remove_FullMethodName       = "/dc.v1.Admin/Remove"
 	Admin_DataStatus_FullMethodName   = "/dc.v1.Admin/DataStatus"
@@ -46,6 +47,8 @@ type AdminClient interface {
 	Drain(ctx context.Context, in *AdminDrainRequest, opts ...grpc.CallOption) (*AdminDrainReply, error)
 	// MoveGroup moves one replica of a group or its leadership.
 	MoveGroup(ctx context.Context, in *AdminMoveGroupRequest, opts ...grpc.CallOption) (*AdminMoveGroupReply, error)
+	// Replicas tells how many replicas every group should have, after changing that if it is asked for.
+	Replicas(ctx context.Context, in *ReplicasRequest, opts ...grpc.CallOption) (*ReplicasReply, error)
 	// CompareGroup compares the content of a group's replicas; it takes as long as reading it.
 	CompareGroup(ctx context.Context, in *AdminCompareGroupRequest, opts ...grpc.CallOption) (*AdminCompareGroupReply, error)
 	// Remove takes a node out of the cluster for ever.
@@ -104,6 +107,16 @@ func (c *adminClient) MoveGroup(ctx context.Context, in *AdminMoveGroupRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AdminMoveGroupReply)
 	err := c.cc.Invoke(ctx, Admin_MoveGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Replicas(ctx context.Context, in *ReplicasRequest, opts ...grpc.CallOption) (*ReplicasReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReplicasReply)
+	err := c.cc.Invoke(ctx, Admin_Replicas_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -201,6 +214,8 @@ type AdminServer interface {
 	Drain(context.Context, *AdminDrainRequest) (*AdminDrainReply, error)
 	// MoveGroup moves one replica of a group or its leadership.
 	MoveGroup(context.Context, *AdminMoveGroupRequest) (*AdminMoveGroupReply, error)
+	// Replicas tells how many replicas every group should have, after changing that if it is asked for.
+	Replicas(context.Context, *ReplicasRequest) (*ReplicasReply, error)
 	// CompareGroup compares the content of a group's replicas; it takes as long as reading it.
 	CompareGroup(context.Context, *AdminCompareGroupRequest) (*AdminCompareGroupReply, error)
 	// Remove takes a node out of the cluster for ever.
@@ -236,6 +251,9 @@ func (UnimplementedAdminServer) Drain(context.Context, *AdminDrainRequest) (*Adm
 }
 func (UnimplementedAdminServer) MoveGroup(context.Context, *AdminMoveGroupRequest) (*AdminMoveGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveGroup not implemented")
+}
+func (UnimplementedAdminServer) Replicas(context.Context, *ReplicasRequest) (*ReplicasReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Replicas not implemented")
 }
 func (UnimplementedAdminServer) CompareGroup(context.Context, *AdminCompareGroupRequest) (*AdminCompareGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CompareGroup not implemented")
@@ -347,6 +365,24 @@ func _Admin_MoveGroup_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).MoveGroup(ctx, req.(*AdminMoveGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Replicas_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplicasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Replicas(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Replicas_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Replicas(ctx, req.(*ReplicasRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -492,6 +528,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MoveGroup",
 			Handler:    _Admin_MoveGroup_Handler,
+		},
+		{
+			MethodName: "Replicas",
+			Handler:    _Admin_Replicas_Handler,
 		},
 		{
 			MethodName: "CompareGroup",

@@ -5544,6 +5544,126 @@ func (*DataBadReply) Descriptor() ([]byte, []int) {
 	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
+type DataLastCopyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Unusable      []uint64               `protobuf:"varint,3,rep,packed,name=unusable,proto3" json:"unusable,omitempty"` // other full members whose copies do not count, in order
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLastCopyRequest) Reset() {
+	*x = DataLastCopyRequest{}
+	mi := &file_data_service_proto_msgTypes[76]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLastCopyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLastCopyRequest) ProtoMessage() {}
+
+func (x *DataLastCopyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[76]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLastCopyRequest.ProtoReflect.Descriptor instead.
+func (*DataLastCopyRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *DataLastCopyRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataLastCopyRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *DataLastCopyRequest) GetUnusable() []uint64 {
+	if x != nil {
+		return x.Unusable
+	}
+	return nil
+}
+
+type DataLastCopyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Done          bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
+	Checked       uint64                 `protobuf:"varint,2,opt,name=checked,proto3" json:"checked,omitempty"` // blocks, so far
+	Block         string                 `protobuf:"bytes,3,opt,name=block,proto3" json:"block,omitempty"`      // one that no usable node has; empty: none was found
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLastCopyReply) Reset() {
+	*x = DataLastCopyReply{}
+	mi := &file_data_service_proto_msgTypes[77]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLastCopyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLastCopyReply) ProtoMessage() {}
+
+func (x *DataLastCopyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[77]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLastCopyReply.ProtoReflect.Descriptor instead.
+func (*DataLastCopyReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{77}
+}
+
+func (x *DataLastCopyReply) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *DataLastCopyReply) GetChecked() uint64 {
+	if x != nil {
+		return x.Checked
+	}
+	return 0
+}
+
+func (x *DataLastCopyReply) GetBlock() string {
+	if x != nil {
+		return x.Block
+	}
+	return ""
+}
+
 type DataCareRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -5555,7 +5675,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +5687,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +5700,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -5633,7 +5753,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5765,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5778,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -5820,7 +5940,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5952,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5965,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5891,7 +6011,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +6023,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +6036,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5981,7 +6101,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5993,7 +6113,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6006,7 +6126,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -6055,7 +6175,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6067,7 +6187,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6080,7 +6200,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -6116,7 +6236,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6128,7 +6248,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6141,7 +6261,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -6190,7 +6310,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6202,7 +6322,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6215,7 +6335,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -6311,7 +6431,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6323,7 +6443,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6336,7 +6456,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -6456,7 +6576,7 @@ type DataLockProbe struct {
 
 func (x *DataLockProbe) Reset() {
 	*x = DataLockProbe{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6468,7 +6588,7 @@ func (x *DataLockProbe) String() string {
 func (*DataLockProbe) ProtoMessage() {}
 
 func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6481,7 +6601,7 @@ func (x *DataLockProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockProbe.ProtoReflect.Descriptor instead.
 func (*DataLockProbe) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DataLockProbe) GetNumber() uint64 {
@@ -6522,7 +6642,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6534,7 +6654,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6547,7 +6667,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -6636,7 +6756,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6648,7 +6768,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6661,7 +6781,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -6775,7 +6895,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6787,7 +6907,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6800,7 +6920,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -6848,7 +6968,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6860,7 +6980,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6873,7 +6993,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -6902,7 +7022,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6914,7 +7034,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6927,7 +7047,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -6975,7 +7095,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6987,7 +7107,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7000,7 +7120,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -7075,7 +7195,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7087,7 +7207,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7100,7 +7220,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -7127,7 +7247,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7139,7 +7259,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7152,7 +7272,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -7221,7 +7341,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7353,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7366,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -7273,7 +7393,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7285,7 +7405,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7298,7 +7418,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -7323,7 +7443,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7455,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +7468,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 type BlockSyncRequest struct {
@@ -7360,7 +7480,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7372,7 +7492,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7385,7 +7505,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -7403,7 +7523,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7415,7 +7535,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7428,7 +7548,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 type BlockSpaceRequest struct {
@@ -7440,7 +7560,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7452,7 +7572,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7465,7 +7585,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -7487,7 +7607,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7499,7 +7619,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7512,7 +7632,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -7553,7 +7673,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7565,7 +7685,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7578,7 +7698,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -7604,7 +7724,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7616,7 +7736,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[102]
+	mi := &file_data_service_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7629,7 +7749,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{102}
+	return file_data_service_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -7649,7 +7769,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7661,7 +7781,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[103]
+	mi := &file_data_service_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7674,7 +7794,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{103}
+	return file_data_service_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -7703,7 +7823,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7715,7 +7835,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[104]
+	mi := &file_data_service_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7728,7 +7848,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{104}
+	return file_data_service_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -7768,7 +7888,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7780,7 +7900,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[105]
+	mi := &file_data_service_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7793,7 +7913,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{105}
+	return file_data_service_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -7813,7 +7933,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7825,7 +7945,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[106]
+	mi := &file_data_service_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7838,7 +7958,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{106}
+	return file_data_service_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -7865,7 +7985,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7997,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[107]
+	mi := &file_data_service_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +8010,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{107}
+	return file_data_service_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -7916,7 +8036,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7928,7 +8048,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[108]
+	mi := &file_data_service_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7941,7 +8061,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{108}
+	return file_data_service_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -7962,7 +8082,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7974,7 +8094,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[109]
+	mi := &file_data_service_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7987,7 +8107,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{109}
+	return file_data_service_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -8021,7 +8141,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8033,7 +8153,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[110]
+	mi := &file_data_service_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8046,7 +8166,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{110}
+	return file_data_service_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -8072,7 +8192,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8204,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[111]
+	mi := &file_data_service_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8217,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{111}
+	return file_data_service_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -8116,7 +8236,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8128,7 +8248,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[112]
+	mi := &file_data_service_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8141,7 +8261,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{112}
+	return file_data_service_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -8170,7 +8290,7 @@ type DataPermitRequest struct {
 
 func (x *DataPermitRequest) Reset() {
 	*x = DataPermitRequest{}
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8182,7 +8302,7 @@ func (x *DataPermitRequest) String() string {
 func (*DataPermitRequest) ProtoMessage() {}
 
 func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[113]
+	mi := &file_data_service_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8195,7 +8315,7 @@ func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
 func (*DataPermitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{113}
+	return file_data_service_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DataPermitRequest) GetHeader() *Header {
@@ -8277,7 +8397,7 @@ type DataPermitReply struct {
 
 func (x *DataPermitReply) Reset() {
 	*x = DataPermitReply{}
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8289,7 +8409,7 @@ func (x *DataPermitReply) String() string {
 func (*DataPermitReply) ProtoMessage() {}
 
 func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[114]
+	mi := &file_data_service_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8302,7 +8422,7 @@ func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
 func (*DataPermitReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{114}
+	return file_data_service_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DataPermitReply) GetPath() []byte {
@@ -8321,7 +8441,7 @@ type DataAncestorsReply struct {
 
 func (x *DataAncestorsReply) Reset() {
 	*x = DataAncestorsReply{}
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8333,7 +8453,7 @@ func (x *DataAncestorsReply) String() string {
 func (*DataAncestorsReply) ProtoMessage() {}
 
 func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[115]
+	mi := &file_data_service_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8346,7 +8466,7 @@ func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
 func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{115}
+	return file_data_service_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DataAncestorsReply) GetInodes() [][]byte {
@@ -8819,7 +8939,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\aDataBad\x12\x14\n" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\"\x0e\n" +
-	"\fDataBadReply\"k\n" +
+	"\fDataBadReply\"l\n" +
+	"\x13DataLastCopyRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1a\n" +
+	"\bunusable\x18\x03 \x03(\x04R\bunusable\"W\n" +
+	"\x11DataLastCopyReply\x12\x12\n" +
+	"\x04done\x18\x01 \x01(\bR\x04done\x12\x18\n" +
+	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x14\n" +
+	"\x05block\x18\x03 \x01(\tR\x05block\"k\n" +
 	"\x0fDataCareRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -9056,7 +9184,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xdd\x1c\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\x9f\x1d\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -9090,7 +9218,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06Stored\x12\x18.dc.v1.DataStoredRequest\x1a\x16.dc.v1.DataStoredReply\x12:\n" +
 	"\x06Locate\x12\x18.dc.v1.DataLocateRequest\x1a\x16.dc.v1.DataLocateReply\x121\n" +
 	"\x03Bad\x12\x15.dc.v1.DataBadRequest\x1a\x13.dc.v1.DataBadReply\x124\n" +
-	"\x04Care\x12\x16.dc.v1.DataCareRequest\x1a\x14.dc.v1.DataCareReply\x12>\n" +
+	"\x04Care\x12\x16.dc.v1.DataCareRequest\x1a\x14.dc.v1.DataCareReply\x12@\n" +
+	"\bLastCopy\x12\x1a.dc.v1.DataLastCopyRequest\x1a\x18.dc.v1.DataLastCopyReply\x12>\n" +
 	"\x06Leases\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x12@\n" +
 	"\bHandOver\x12\x1a.dc.v1.DataHandOverRequest\x1a\x18.dc.v1.DataHandOverReply\x127\n" +
 	"\x05Claim\x12\x17.dc.v1.DataClaimRequest\x1a\x15.dc.v1.DataClaimReply\x127\n" +
@@ -9146,7 +9275,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 116)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
@@ -9225,85 +9354,87 @@ var file_data_service_proto_goTypes = []any{
 	(*DataBadRequest)(nil),            // 74: dc.v1.DataBadRequest
 	(*DataBad)(nil),                   // 75: dc.v1.DataBad
 	(*DataBadReply)(nil),              // 76: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),           // 77: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),             // 78: dc.v1.DataCareReply
-	(*DataCopies)(nil),                // 79: dc.v1.DataCopies
-	(*DataStore)(nil),                 // 80: dc.v1.DataStore
-	(*DataCheckRequest)(nil),          // 81: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),            // 82: dc.v1.DataCheckReply
-	(*DataFinding)(nil),               // 83: dc.v1.DataFinding
-	(*DataFileLock)(nil),              // 84: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),           // 85: dc.v1.DataLockRequest
-	(*DataLockProbe)(nil),             // 86: dc.v1.DataLockProbe
-	(*DataLockReply)(nil),             // 87: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil),      // 88: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),        // 89: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),          // 90: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),            // 91: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),           // 92: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),             // 93: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),          // 94: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),            // 95: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),        // 96: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),          // 97: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),          // 98: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),            // 99: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),         // 100: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),           // 101: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),          // 102: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),            // 103: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),         // 104: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),                // 105: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),           // 106: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),              // 107: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),        // 108: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),          // 109: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),          // 110: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),            // 111: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),       // 112: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),         // 113: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),         // 114: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),           // 115: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),        // 116: dc.v1.DataAncestorsReply
-	(*DataSettings)(nil),              // 117: dc.v1.DataSettings
-	(*Header)(nil),                    // 118: dc.v1.Header
-	(*DataChangesRequest)(nil),        // 119: dc.v1.DataChangesRequest
-	(*DataCloneTreeRequest)(nil),      // 120: dc.v1.DataCloneTreeRequest
-	(*DataSnapshotRequest)(nil),       // 121: dc.v1.DataSnapshotRequest
-	(*DataReadSnapshotRequest)(nil),   // 122: dc.v1.DataReadSnapshotRequest
-	(*DataSnapshotStepRequest)(nil),   // 123: dc.v1.DataSnapshotStepRequest
-	(*DataConfigureRequest)(nil),      // 124: dc.v1.DataConfigureRequest
-	(*DataDelegateRequest)(nil),       // 125: dc.v1.DataDelegateRequest
-	(*DataKeepDelegationRequest)(nil), // 126: dc.v1.DataKeepDelegationRequest
-	(*DataWriteBackRequest)(nil),      // 127: dc.v1.DataWriteBackRequest
-	(*DataChangesReply)(nil),          // 128: dc.v1.DataChangesReply
-	(*DataCloneTreeReply)(nil),        // 129: dc.v1.DataCloneTreeReply
-	(*DataSnapshotReply)(nil),         // 130: dc.v1.DataSnapshotReply
-	(*DataSnapshotStepReply)(nil),     // 131: dc.v1.DataSnapshotStepReply
-	(*DataQuotaReply)(nil),            // 132: dc.v1.DataQuotaReply
-	(*DataDelegateReply)(nil),         // 133: dc.v1.DataDelegateReply
-	(*DataKeepDelegationReply)(nil),   // 134: dc.v1.DataKeepDelegationReply
-	(*DataWriteBackReply)(nil),        // 135: dc.v1.DataWriteBackReply
+	(*DataLastCopyRequest)(nil),       // 77: dc.v1.DataLastCopyRequest
+	(*DataLastCopyReply)(nil),         // 78: dc.v1.DataLastCopyReply
+	(*DataCareRequest)(nil),           // 79: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 80: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 81: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 82: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 83: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 84: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 85: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 86: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 87: dc.v1.DataLockRequest
+	(*DataLockProbe)(nil),             // 88: dc.v1.DataLockProbe
+	(*DataLockReply)(nil),             // 89: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 90: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 91: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 92: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 93: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 94: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 95: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 96: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 97: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 98: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 99: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 100: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 101: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 102: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 103: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 104: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 105: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 106: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 107: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 108: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 109: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 110: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 111: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 112: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 113: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 114: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 115: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 116: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 117: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 118: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 119: dc.v1.DataSettings
+	(*Header)(nil),                    // 120: dc.v1.Header
+	(*DataChangesRequest)(nil),        // 121: dc.v1.DataChangesRequest
+	(*DataCloneTreeRequest)(nil),      // 122: dc.v1.DataCloneTreeRequest
+	(*DataSnapshotRequest)(nil),       // 123: dc.v1.DataSnapshotRequest
+	(*DataReadSnapshotRequest)(nil),   // 124: dc.v1.DataReadSnapshotRequest
+	(*DataSnapshotStepRequest)(nil),   // 125: dc.v1.DataSnapshotStepRequest
+	(*DataConfigureRequest)(nil),      // 126: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 127: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 128: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 129: dc.v1.DataWriteBackRequest
+	(*DataChangesReply)(nil),          // 130: dc.v1.DataChangesReply
+	(*DataCloneTreeReply)(nil),        // 131: dc.v1.DataCloneTreeReply
+	(*DataSnapshotReply)(nil),         // 132: dc.v1.DataSnapshotReply
+	(*DataSnapshotStepReply)(nil),     // 133: dc.v1.DataSnapshotStepReply
+	(*DataQuotaReply)(nil),            // 134: dc.v1.DataQuotaReply
+	(*DataDelegateReply)(nil),         // 135: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 136: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 137: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	117, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	119, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
 	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	118, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	120, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	118, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	118, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	120, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	120, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	118, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	118, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	118, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	118, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	120, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	120, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	120, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	120, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	118, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	120, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
@@ -9311,228 +9442,231 @@ var file_data_service_proto_depIdxs = []int32{
 	18,  // 22: dc.v1.DataReadSnapshotReply.entries:type_name -> dc.v1.DataEntry
 	16,  // 23: dc.v1.DataReadSnapshotReply.content:type_name -> dc.v1.DataContentReply
 	3,   // 24: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	118, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	118, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	118, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	120, // 25: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	120, // 26: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	120, // 27: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	28,  // 28: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	29,  // 29: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	118, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	120, // 30: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	29,  // 31: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	118, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	118, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	118, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	118, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	118, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	118, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	120, // 32: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	120, // 33: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	120, // 34: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	120, // 35: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	120, // 36: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	120, // 37: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	42,  // 38: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	46,  // 39: dc.v1.DataReclaimableReply.shared:type_name -> dc.v1.DataSharedSpace
 	42,  // 40: dc.v1.DataReclaimableReply.rest:type_name -> dc.v1.DataStop
-	118, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
+	120, // 41: dc.v1.DataWrittenRequest.header:type_name -> dc.v1.Header
 	49,  // 42: dc.v1.DataWrittenReply.ranges:type_name -> dc.v1.DataRange
 	44,  // 43: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	42,  // 44: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	118, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	118, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	120, // 45: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	120, // 46: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
 	54,  // 47: dc.v1.DataMakeRequest.fill:type_name -> dc.v1.DataFill
-	118, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	118, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	120, // 48: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	120, // 49: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
 	56,  // 50: dc.v1.DataUnlinkRequest.discard:type_name -> dc.v1.DataDiscard
-	118, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	120, // 51: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
 	56,  // 52: dc.v1.DataRenameRequest.discard:type_name -> dc.v1.DataDiscard
-	118, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	118, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	120, // 53: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	120, // 54: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
 	60,  // 55: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
 	61,  // 56: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	118, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	120, // 57: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
 	60,  // 58: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	118, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	118, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	118, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	118, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	118, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	120, // 59: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	120, // 60: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	120, // 61: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	120, // 62: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	120, // 63: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
 	73,  // 64: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	118, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	120, // 65: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
 	75,  // 66: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	118, // 67: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	79,  // 68: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	80,  // 69: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	33,  // 70: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	118, // 71: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	83,  // 72: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	118, // 73: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 74: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	84,  // 75: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	84,  // 76: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	84,  // 77: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
-	84,  // 78: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	86,  // 79: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
-	118, // 80: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	84,  // 81: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	118, // 82: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	84,  // 83: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	84,  // 84: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	118, // 85: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	118, // 86: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	118, // 87: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	118, // 88: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	118, // 89: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	118, // 90: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	118, // 91: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	105, // 92: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	107, // 93: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	118, // 94: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	118, // 95: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	118, // 96: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	118, // 97: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 98: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 99: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 100: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 101: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 102: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	43,  // 103: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	43,  // 104: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
-	47,  // 105: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
-	119, // 106: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
-	12,  // 107: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
-	12,  // 108: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	22,  // 109: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 110: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	26,  // 111: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	53,  // 112: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	55,  // 113: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	57,  // 114: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	57,  // 115: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	58,  // 116: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	59,  // 117: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	62,  // 118: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	63,  // 119: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	64,  // 120: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	120, // 121: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
-	25,  // 122: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	22,  // 123: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	65,  // 124: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	67,  // 125: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	69,  // 126: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	71,  // 127: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	74,  // 128: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	77,  // 129: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 130: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 131: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 132: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	81,  // 133: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	85,  // 134: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	85,  // 135: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	85,  // 136: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	88,  // 137: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	90,  // 138: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	36,  // 139: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	38,  // 140: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	34,  // 141: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 142: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	32,  // 143: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	40,  // 144: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	51,  // 145: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	114, // 146: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 147: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	121, // 148: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	121, // 149: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
-	121, // 150: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
-	122, // 151: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
-	123, // 152: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
-	124, // 153: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
-	12,  // 154: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
-	125, // 155: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
-	126, // 156: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
-	127, // 157: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
-	92,  // 158: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	92,  // 159: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	94,  // 160: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	94,  // 161: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	96,  // 162: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	98,  // 163: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	100, // 164: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	102, // 165: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	104, // 166: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	108, // 167: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	110, // 168: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	112, // 169: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 170: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 171: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 172: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 173: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 174: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	50,  // 175: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	45,  // 176: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
-	48,  // 177: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
-	128, // 178: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
-	116, // 179: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
-	21,  // 180: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	23,  // 181: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	24,  // 182: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	27,  // 183: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 184: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 185: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 186: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 187: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 188: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 189: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 190: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 191: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 192: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	129, // 193: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
-	2,   // 194: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 195: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	66,  // 196: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	68,  // 197: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	70,  // 198: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	72,  // 199: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	76,  // 200: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	78,  // 201: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 202: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 203: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 204: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	82,  // 205: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	87,  // 206: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	87,  // 207: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	87,  // 208: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	89,  // 209: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	91,  // 210: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	37,  // 211: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	39,  // 212: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	35,  // 213: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 214: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	33,  // 215: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	41,  // 216: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	52,  // 217: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	115, // 218: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	116, // 219: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	130, // 220: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
-	130, // 221: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
-	130, // 222: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
-	20,  // 223: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
-	131, // 224: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
-	2,   // 225: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
-	132, // 226: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
-	133, // 227: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
-	134, // 228: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
-	135, // 229: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
-	93,  // 230: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	93,  // 231: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	95,  // 232: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	95,  // 233: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	97,  // 234: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	99,  // 235: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	101, // 236: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	103, // 237: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	106, // 238: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	109, // 239: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	111, // 240: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	113, // 241: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	170, // [170:242] is the sub-list for method output_type
-	98,  // [98:170] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	120, // 67: dc.v1.DataLastCopyRequest.header:type_name -> dc.v1.Header
+	120, // 68: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	81,  // 69: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	82,  // 70: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	33,  // 71: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	120, // 72: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	85,  // 73: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	120, // 74: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 75: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	86,  // 76: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	86,  // 77: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	86,  // 78: dc.v1.DataLockProbe.wanted:type_name -> dc.v1.DataFileLock
+	86,  // 79: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	88,  // 80: dc.v1.DataLockReply.probes:type_name -> dc.v1.DataLockProbe
+	120, // 81: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	86,  // 82: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	120, // 83: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	86,  // 84: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	86,  // 85: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	120, // 86: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	120, // 87: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	120, // 88: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	120, // 89: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	120, // 90: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	120, // 91: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	120, // 92: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	107, // 93: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	109, // 94: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	120, // 95: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	120, // 96: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	120, // 97: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	120, // 98: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 99: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 100: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 101: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 102: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 103: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	43,  // 104: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	43,  // 105: dc.v1.Data.Reclaimable:input_type -> dc.v1.DataTallyRequest
+	47,  // 106: dc.v1.Data.Written:input_type -> dc.v1.DataWrittenRequest
+	121, // 107: dc.v1.Data.Changes:input_type -> dc.v1.DataChangesRequest
+	12,  // 108: dc.v1.Data.Lineage:input_type -> dc.v1.DataStatRequest
+	12,  // 109: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	22,  // 110: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 111: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	26,  // 112: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	53,  // 113: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	55,  // 114: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	57,  // 115: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	57,  // 116: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	58,  // 117: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	59,  // 118: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	62,  // 119: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	63,  // 120: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	64,  // 121: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	122, // 122: dc.v1.Data.CloneTree:input_type -> dc.v1.DataCloneTreeRequest
+	25,  // 123: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	22,  // 124: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	65,  // 125: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	67,  // 126: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	69,  // 127: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	71,  // 128: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	74,  // 129: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	79,  // 130: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	77,  // 131: dc.v1.Data.LastCopy:input_type -> dc.v1.DataLastCopyRequest
+	4,   // 132: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 133: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 134: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	83,  // 135: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	87,  // 136: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	87,  // 137: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	87,  // 138: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	90,  // 139: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	92,  // 140: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	36,  // 141: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	38,  // 142: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	34,  // 143: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 144: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	32,  // 145: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	40,  // 146: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	51,  // 147: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	116, // 148: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 149: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	123, // 150: dc.v1.Data.TakeSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	123, // 151: dc.v1.Data.DropSnapshot:input_type -> dc.v1.DataSnapshotRequest
+	123, // 152: dc.v1.Data.Snapshots:input_type -> dc.v1.DataSnapshotRequest
+	124, // 153: dc.v1.Data.ReadSnapshot:input_type -> dc.v1.DataReadSnapshotRequest
+	125, // 154: dc.v1.Data.SnapshotStep:input_type -> dc.v1.DataSnapshotStepRequest
+	126, // 155: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	12,  // 156: dc.v1.Data.Quota:input_type -> dc.v1.DataStatRequest
+	127, // 157: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	128, // 158: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	129, // 159: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	94,  // 160: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	94,  // 161: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	96,  // 162: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	96,  // 163: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	98,  // 164: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	100, // 165: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	102, // 166: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	104, // 167: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	106, // 168: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	110, // 169: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	112, // 170: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	114, // 171: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 172: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 173: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 174: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 175: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 176: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	50,  // 177: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	45,  // 178: dc.v1.Data.Reclaimable:output_type -> dc.v1.DataReclaimableReply
+	48,  // 179: dc.v1.Data.Written:output_type -> dc.v1.DataWrittenReply
+	130, // 180: dc.v1.Data.Changes:output_type -> dc.v1.DataChangesReply
+	118, // 181: dc.v1.Data.Lineage:output_type -> dc.v1.DataAncestorsReply
+	21,  // 182: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	23,  // 183: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	24,  // 184: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	27,  // 185: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 186: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 187: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 188: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 189: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 190: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 191: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 192: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 193: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 194: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	131, // 195: dc.v1.Data.CloneTree:output_type -> dc.v1.DataCloneTreeReply
+	2,   // 196: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 197: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	66,  // 198: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	68,  // 199: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	70,  // 200: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	72,  // 201: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	76,  // 202: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	80,  // 203: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	78,  // 204: dc.v1.Data.LastCopy:output_type -> dc.v1.DataLastCopyReply
+	10,  // 205: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 206: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 207: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	84,  // 208: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	89,  // 209: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	89,  // 210: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	89,  // 211: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	91,  // 212: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	93,  // 213: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	37,  // 214: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	39,  // 215: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	35,  // 216: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 217: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	33,  // 218: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	41,  // 219: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	52,  // 220: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	117, // 221: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	118, // 222: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	132, // 223: dc.v1.Data.TakeSnapshot:output_type -> dc.v1.DataSnapshotReply
+	132, // 224: dc.v1.Data.DropSnapshot:output_type -> dc.v1.DataSnapshotReply
+	132, // 225: dc.v1.Data.Snapshots:output_type -> dc.v1.DataSnapshotReply
+	20,  // 226: dc.v1.Data.ReadSnapshot:output_type -> dc.v1.DataReadSnapshotReply
+	133, // 227: dc.v1.Data.SnapshotStep:output_type -> dc.v1.DataSnapshotStepReply
+	2,   // 228: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	134, // 229: dc.v1.Data.Quota:output_type -> dc.v1.DataQuotaReply
+	135, // 230: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	136, // 231: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	137, // 232: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	95,  // 233: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	95,  // 234: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	97,  // 235: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	97,  // 236: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	99,  // 237: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	101, // 238: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	103, // 239: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	105, // 240: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	108, // 241: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	111, // 242: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	113, // 243: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	115, // 244: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	172, // [172:245] is the sub-list for method output_type
+	99,  // [99:172] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -9556,7 +9690,7 @@ func file_data_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   116,
+			NumMessages:   118,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

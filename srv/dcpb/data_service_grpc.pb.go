@@ -54,6 +54,7 @@ const (
 	Data_Locate_FullMethodName         = "/dc.v1.Data/Locate"
 	Data_Bad_FullMethodName            = "/dc.v1.Data/Bad"
 	Data_Care_FullMethodName           = "/dc.v1.Data/Care"
+	Data_LastCopy_FullMethodName       = "/dc.v1.Data/LastCopy"
 	Data_Leases_FullMethodName         = "/dc.v1.Data/Leases"
 	Data_HandOver_FullMethodName       = "/dc.v1.Data/HandOver"
 	Data_Claim_FullMethodName          = "/dc.v1.Data/Claim"
@@ -134,6 +135,8 @@ type DataClient interface {
 	Bad(ctx context.Context, in *DataBadRequest, opts ...grpc.CallOption) (*DataBadReply, error)
 	// Care tells how the blocks are and what is being done for them.
 	Care(ctx context.Context, in *DataCareRequest, opts ...grpc.CallOption) (*DataCareReply, error)
+	// LastCopy looks for a block that would be lost with a node. The search goes on between calls.
+	LastCopy(ctx context.Context, in *DataLastCopyRequest, opts ...grpc.CallOption) (*DataLastCopyReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply], error)
 	// HandOver tells a leader which sessions may still have leases from the leader before it. Since 0.12.
@@ -518,6 +521,16 @@ func (c *dataClient) Care(ctx context.Context, in *DataCareRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *dataClient) LastCopy(ctx context.Context, in *DataLastCopyRequest, opts ...grpc.CallOption) (*DataLastCopyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataLastCopyReply)
+	err := c.cc.Invoke(ctx, Data_LastCopy_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Data_ServiceDesc.Streams[0], Data_Leases_FullMethodName, cOpts...)
@@ -851,6 +864,8 @@ type DataServer interface {
 	Bad(context.Context, *DataBadRequest) (*DataBadReply, error)
 	// Care tells how the blocks are and what is being done for them.
 	Care(context.Context, *DataCareRequest) (*DataCareReply, error)
+	// LastCopy looks for a block that would be lost with a node. The search goes on between calls.
+	LastCopy(context.Context, *DataLastCopyRequest) (*DataLastCopyReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error
 	// HandOver tells a leader which sessions may still have leases from the leader before it. Since 0.12.
@@ -1010,6 +1025,9 @@ func (UnimplementedDataServer) Bad(context.Context, *DataBadRequest) (*DataBadRe
 }
 func (UnimplementedDataServer) Care(context.Context, *DataCareRequest) (*DataCareReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Care not implemented")
+}
+func (UnimplementedDataServer) LastCopy(context.Context, *DataLastCopyRequest) (*DataLastCopyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LastCopy not implemented")
 }
 func (UnimplementedDataServer) Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error {
 	return status.Error(codes.Unimplemented, "method Leases not implemented")
@@ -1692,6 +1710,24 @@ func _Data_Care_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_LastCopy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataLastCopyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).LastCopy(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_LastCopy_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).LastCopy(ctx, req.(*DataLastCopyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Leases_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(DataServer).Leases(&grpc.GenericServerStream[DataLeasesRequest, DataLeasesReply]{ServerStream: stream})
 }
@@ -2319,6 +2355,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Care",
 			Handler:    _Data_Care_Handler,
+		},
+		{
+			MethodName: "LastCopy",
+			Handler:    _Data_LastCopy_Handler,
 		},
 		{
 			MethodName: "HandOver",

@@ -1353,18 +1353,21 @@ func (x *MetaNodeState) GetWorker() bool {
 
 // MetaReplicaState is one replica as its node sees it.
 type MetaReplicaState struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Leader        uint64                 `protobuf:"varint,2,opt,name=leader,proto3" json:"leader,omitempty"` // 0: none known
-	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	Commit        uint64                 `protobuf:"varint,4,opt,name=commit,proto3" json:"commit,omitempty"`
-	Applied       uint64                 `protobuf:"varint,5,opt,name=applied,proto3" json:"applied,omitempty"`
-	Members       []*MetaMember          `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                          // the leader tells the configuration; a non-voter, only itself
-	Receiving     *Receiving             `protobuf:"bytes,7,opt,name=receiving,proto3" json:"receiving,omitempty"`                      // as AdminReplica has it
-	Differ        []uint64               `protobuf:"varint,8,rep,packed,name=differ,proto3" json:"differ,omitempty"`                    // members whose content is not the majority's, told by the leader only
-	ComparedMs    int64                  `protobuf:"varint,9,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"` // when the leader compared it, Unix milliseconds; 0: not yet
-	Rebuilding    bool                   `protobuf:"varint,10,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`                  // the replica's content is wrong and is fetched anew
-	Load          float64                `protobuf:"fixed64,11,opt,name=load,proto3" json:"load,omitempty"`                             // operations a second, told by the leader of a kind that counts them
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Group      uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Leader     uint64                 `protobuf:"varint,2,opt,name=leader,proto3" json:"leader,omitempty"` // 0: none known
+	Term       uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	Commit     uint64                 `protobuf:"varint,4,opt,name=commit,proto3" json:"commit,omitempty"`
+	Applied    uint64                 `protobuf:"varint,5,opt,name=applied,proto3" json:"applied,omitempty"`
+	Members    []*MetaMember          `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                          // the leader tells the configuration; a non-voter, only itself
+	Receiving  *Receiving             `protobuf:"bytes,7,opt,name=receiving,proto3" json:"receiving,omitempty"`                      // as AdminReplica has it
+	Differ     []uint64               `protobuf:"varint,8,rep,packed,name=differ,proto3" json:"differ,omitempty"`                    // members whose content is not the majority's, told by the leader only
+	ComparedMs int64                  `protobuf:"varint,9,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"` // when the leader compared it, Unix milliseconds; 0: not yet
+	Rebuilding bool                   `protobuf:"varint,10,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`                  // the replica's content is wrong and is fetched anew
+	Load       float64                `protobuf:"fixed64,11,opt,name=load,proto3" json:"load,omitempty"`                             // operations a second, told by the leader of a kind that counts them
+	// Told by the leader of a data group: how many copies are missing of the block that lacks most. Copies on nodes that
+	// are down but not yet dead are not missing.
+	MissingCopies uint32 `protobuf:"varint,12,opt,name=missing_copies,json=missingCopies,proto3" json:"missing_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1472,6 +1475,13 @@ func (x *MetaReplicaState) GetRebuilding() bool {
 func (x *MetaReplicaState) GetLoad() float64 {
 	if x != nil {
 		return x.Load
+	}
+	return 0
+}
+
+func (x *MetaReplicaState) GetMissingCopies() uint32 {
+	if x != nil {
+		return x.MissingCopies
 	}
 	return 0
 }
@@ -1841,6 +1851,7 @@ type MetaStatusRequest struct {
 	// from first_name on, without groups and links.
 	NodeLimit     uint32 `protobuf:"varint,2,opt,name=node_limit,json=nodeLimit,proto3" json:"node_limit,omitempty"`
 	FirstName     []byte `protobuf:"bytes,3,opt,name=first_name,json=firstName,proto3" json:"first_name,omitempty"`
+	OnlyTolerance bool   `protobuf:"varint,4,opt,name=only_tolerance,json=onlyTolerance,proto3" json:"only_tolerance,omitempty"` // the reply needs no nodes, groups or links
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1896,12 +1907,20 @@ func (x *MetaStatusRequest) GetFirstName() []byte {
 	return nil
 }
 
+func (x *MetaStatusRequest) GetOnlyTolerance() bool {
+	if x != nil {
+		return x.OnlyTolerance
+	}
+	return false
+}
+
 type MetaStatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Nodes         []*AdminNode           `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Groups        []*AdminGroup          `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
-	Links         []*AdminLink           `protobuf:"bytes,4,rep,name=links,proto3" json:"links,omitempty"` // between running nodes, that fail or are slow
+	Links         []*AdminLink           `protobuf:"bytes,4,rep,name=links,proto3" json:"links,omitempty"`         // between running nodes, that fail or are slow
+	Tolerance     *Tolerance             `protobuf:"bytes,5,opt,name=tolerance,proto3" json:"tolerance,omitempty"` // absent with a node_limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1960,6 +1979,13 @@ func (x *MetaStatusReply) GetGroups() []*AdminGroup {
 func (x *MetaStatusReply) GetLinks() []*AdminLink {
 	if x != nil {
 		return x.Links
+	}
+	return nil
+}
+
+func (x *MetaStatusReply) GetTolerance() *Tolerance {
+	if x != nil {
+		return x.Tolerance
 	}
 	return nil
 }
@@ -2423,7 +2449,8 @@ func (x *MetaSetNodeReply) GetNode() *MetaMapNode {
 type MetaRemoveNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Node          string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"` // name or id
+	Node          string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`    // name or id
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // even if that costs a majority or a last copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2470,6 +2497,13 @@ func (x *MetaRemoveNodeRequest) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *MetaRemoveNodeRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type MetaRemoveNodeReply struct {
@@ -3569,7 +3603,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05drain\x18\a \x01(\bR\x05drain\x12\x18\n" +
 	"\aremoved\x18\b \x01(\bR\aremoved\x12&\n" +
 	"\x05store\x18\t \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12\x16\n" +
-	"\x06worker\x182 \x01(\bR\x06worker\"\xd0\x02\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\"\xf7\x02\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -3585,7 +3619,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"rebuilding\x18\n" +
 	" \x01(\bR\n" +
 	"rebuilding\x12\x12\n" +
-	"\x04load\x18\v \x01(\x01R\x04load\"6\n" +
+	"\x04load\x18\v \x01(\x01R\x04load\x12%\n" +
+	"\x0emissing_copies\x18\f \x01(\rR\rmissingCopies\"6\n" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
@@ -3617,18 +3652,20 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12 \n" +
 	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x12\x1b\n" +
 	"\x06digest\x18\x03 \x01(\x06H\x00R\x06digest\x88\x01\x01B\t\n" +
-	"\a_digest\"x\n" +
+	"\a_digest\"\x9f\x01\n" +
 	"\x11MetaStatusRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
 	"node_limit\x18\x02 \x01(\rR\tnodeLimit\x12\x1d\n" +
 	"\n" +
-	"first_name\x18\x03 \x01(\fR\tfirstName\"\xa6\x01\n" +
+	"first_name\x18\x03 \x01(\fR\tfirstName\x12%\n" +
+	"\x0eonly_tolerance\x18\x04 \x01(\bR\ronlyTolerance\"\xd6\x01\n" +
 	"\x0fMetaStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
 	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
-	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"\x90\x02\n" +
+	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12.\n" +
+	"\ttolerance\x18\x05 \x01(\v2\x10.dc.v1.ToleranceR\ttolerance\"\x90\x02\n" +
 	"\x14MetaMintTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x15\n" +
@@ -3674,10 +3711,11 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06_drainB\x0f\n" +
 	"\r_decommission\":\n" +
 	"\x10MetaSetNodeReply\x12&\n" +
-	"\x04node\x18\x01 \x01(\v2\x12.dc.v1.MetaMapNodeR\x04node\"R\n" +
+	"\x04node\x18\x01 \x01(\v2\x12.dc.v1.MetaMapNodeR\x04node\"h\n" +
 	"\x15MetaRemoveNodeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"=\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"=\n" +
 	"\x13MetaRemoveNodeReply\x12&\n" +
 	"\x04node\x18\x01 \x01(\v2\x12.dc.v1.MetaMapNodeR\x04node\"\xc3\x01\n" +
 	"\x14MetaMoveGroupRequest\x12%\n" +
@@ -3747,7 +3785,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
 	"\x05nodes\x18\x03 \x01(\rR\x05nodes\x12\x12\n" +
-	"\x04down\x18\x04 \x01(\tR\x04down2\xd0\v\n" +
+	"\x04down\x18\x04 \x01(\tR\x04down2\x8a\f\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -3759,7 +3797,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\aSetNode\x12\x19.dc.v1.MetaSetNodeRequest\x1a\x17.dc.v1.MetaSetNodeReply\x12F\n" +
 	"\n" +
 	"RemoveNode\x12\x1c.dc.v1.MetaRemoveNodeRequest\x1a\x1a.dc.v1.MetaRemoveNodeReply\x12C\n" +
-	"\tMoveGroup\x12\x1b.dc.v1.MetaMoveGroupRequest\x1a\x19.dc.v1.MetaMoveGroupReply\x12L\n" +
+	"\tMoveGroup\x12\x1b.dc.v1.MetaMoveGroupRequest\x1a\x19.dc.v1.MetaMoveGroupReply\x128\n" +
+	"\bReplicas\x12\x16.dc.v1.ReplicasRequest\x1a\x14.dc.v1.ReplicasReply\x12L\n" +
 	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12?\n" +
 	"\vTopicGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12<\n" +
 	"\bKVGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12>\n" +
@@ -3852,8 +3891,11 @@ var file_meta_service_proto_goTypes = []any{
 	(*Receiving)(nil),                   // 56: dc.v1.Receiving
 	(*AdminNode)(nil),                   // 57: dc.v1.AdminNode
 	(*AdminGroup)(nil),                  // 58: dc.v1.AdminGroup
-	(*FinalizeRequest)(nil),             // 59: dc.v1.FinalizeRequest
-	(*FinalizeReply)(nil),               // 60: dc.v1.FinalizeReply
+	(*Tolerance)(nil),                   // 59: dc.v1.Tolerance
+	(*ReplicasRequest)(nil),             // 60: dc.v1.ReplicasRequest
+	(*FinalizeRequest)(nil),             // 61: dc.v1.FinalizeRequest
+	(*ReplicasReply)(nil),               // 62: dc.v1.ReplicasReply
+	(*FinalizeReply)(nil),               // 63: dc.v1.FinalizeReply
 }
 var file_meta_service_proto_depIdxs = []int32{
 	52, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
@@ -3889,78 +3931,81 @@ var file_meta_service_proto_depIdxs = []int32{
 	57, // 30: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
 	58, // 31: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
 	54, // 32: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	52, // 33: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	50, // 34: dc.v1.MetaMintTokenRequest.labels:type_name -> dc.v1.MetaMintTokenRequest.LabelsEntry
-	52, // 35: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	5,  // 36: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	52, // 37: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	51, // 38: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	6,  // 39: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	52, // 40: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	6,  // 41: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	52, // 42: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	52, // 43: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	52, // 44: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	52, // 45: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	36, // 46: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	52, // 47: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	36, // 48: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	52, // 49: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	52, // 50: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	52, // 51: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	8,  // 52: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	10, // 53: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	20, // 54: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	22, // 55: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	13, // 56: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	24, // 57: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	26, // 58: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	28, // 59: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	30, // 60: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	32, // 61: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	34, // 62: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	45, // 63: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 64: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 65: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	37, // 66: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	38, // 67: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	40, // 68: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	42, // 69: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	43, // 70: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	43, // 71: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	59, // 72: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
-	59, // 73: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
-	0,  // 74: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	3,  // 75: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	9,  // 76: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	18, // 77: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	21, // 78: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	23, // 79: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	14, // 80: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	25, // 81: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	27, // 82: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	29, // 83: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	31, // 84: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	33, // 85: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	35, // 86: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	46, // 87: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 88: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 89: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 90: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	39, // 91: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	41, // 92: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	39, // 93: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	44, // 94: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	44, // 95: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	60, // 96: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
-	60, // 97: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
-	2,  // 98: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	4,  // 99: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	76, // [76:100] is the sub-list for method output_type
-	52, // [52:76] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	59, // 33: dc.v1.MetaStatusReply.tolerance:type_name -> dc.v1.Tolerance
+	52, // 34: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	50, // 35: dc.v1.MetaMintTokenRequest.labels:type_name -> dc.v1.MetaMintTokenRequest.LabelsEntry
+	52, // 36: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	5,  // 37: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	52, // 38: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	51, // 39: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	6,  // 40: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 41: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	6,  // 42: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 43: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	52, // 44: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	52, // 45: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	52, // 46: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	36, // 47: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	52, // 48: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	36, // 49: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	52, // 50: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	52, // 51: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	52, // 52: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	8,  // 53: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	10, // 54: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	20, // 55: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	22, // 56: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	13, // 57: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	24, // 58: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	26, // 59: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	28, // 60: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	30, // 61: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	32, // 62: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	60, // 63: dc.v1.Meta.Replicas:input_type -> dc.v1.ReplicasRequest
+	34, // 64: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	45, // 65: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 66: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 67: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	37, // 68: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	38, // 69: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	40, // 70: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	42, // 71: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	43, // 72: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	43, // 73: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	61, // 74: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
+	61, // 75: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
+	0,  // 76: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	3,  // 77: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	9,  // 78: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	18, // 79: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	21, // 80: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	23, // 81: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	14, // 82: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	25, // 83: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	27, // 84: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	29, // 85: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	31, // 86: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	33, // 87: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	62, // 88: dc.v1.Meta.Replicas:output_type -> dc.v1.ReplicasReply
+	35, // 89: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	46, // 90: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 91: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 92: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 93: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	39, // 94: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	41, // 95: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	39, // 96: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	44, // 97: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	44, // 98: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	63, // 99: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
+	63, // 100: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
+	2,  // 101: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	4,  // 102: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	78, // [78:103] is the sub-list for method output_type
+	53, // [53:78] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }

@@ -31,6 +31,7 @@ const (
 	Meta_SetNode_FullMethodName          = "/dc.v1.Meta/SetNode"
 	Meta_RemoveNode_FullMethodName       = "/dc.v1.Meta/RemoveNode"
 	Meta_MoveGroup_FullMethodName        = "/dc.v1.Meta/MoveGroup"
+	Meta_Replicas_FullMethodName         = "/dc.v1.Meta/Replicas"
 	Meta_GroupStarted_FullMethodName     = "/dc.v1.Meta/GroupStarted"
 	Meta_TopicGroups_FullMethodName      = "/dc.v1.Meta/TopicGroups"
 	Meta_KVGroups_FullMethodName         = "/dc.v1.Meta/KVGroups"
@@ -67,6 +68,8 @@ type MetaClient interface {
 	RemoveNode(ctx context.Context, in *MetaRemoveNodeRequest, opts ...grpc.CallOption) (*MetaRemoveNodeReply, error)
 	// MoveGroup moves one replica of a group, or says who should lead it, and keeps it so.
 	MoveGroup(ctx context.Context, in *MetaMoveGroupRequest, opts ...grpc.CallOption) (*MetaMoveGroupReply, error)
+	// Replicas is Admin.Replicas.
+	Replicas(ctx context.Context, in *ReplicasRequest, opts ...grpc.CallOption) (*ReplicasReply, error)
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(ctx context.Context, in *MetaGroupStartedRequest, opts ...grpc.CallOption) (*MetaGroupStartedReply, error)
 	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
@@ -199,6 +202,16 @@ func (c *metaClient) MoveGroup(ctx context.Context, in *MetaMoveGroupRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaMoveGroupReply)
 	err := c.cc.Invoke(ctx, Meta_MoveGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) Replicas(ctx context.Context, in *ReplicasRequest, opts ...grpc.CallOption) (*ReplicasReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReplicasReply)
+	err := c.cc.Invoke(ctx, Meta_Replicas_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -347,6 +360,8 @@ type MetaServer interface {
 	RemoveNode(context.Context, *MetaRemoveNodeRequest) (*MetaRemoveNodeReply, error)
 	// MoveGroup moves one replica of a group, or says who should lead it, and keeps it so.
 	MoveGroup(context.Context, *MetaMoveGroupRequest) (*MetaMoveGroupReply, error)
+	// Replicas is Admin.Replicas.
+	Replicas(context.Context, *ReplicasRequest) (*ReplicasReply, error)
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error)
 	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
@@ -405,6 +420,9 @@ func (UnimplementedMetaServer) RemoveNode(context.Context, *MetaRemoveNodeReques
 }
 func (UnimplementedMetaServer) MoveGroup(context.Context, *MetaMoveGroupRequest) (*MetaMoveGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveGroup not implemented")
+}
+func (UnimplementedMetaServer) Replicas(context.Context, *ReplicasRequest) (*ReplicasReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Replicas not implemented")
 }
 func (UnimplementedMetaServer) GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GroupStarted not implemented")
@@ -632,6 +650,24 @@ func _Meta_MoveGroup_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).MoveGroup(ctx, req.(*MetaMoveGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_Replicas_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplicasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).Replicas(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_Replicas_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).Replicas(ctx, req.(*ReplicasRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -894,6 +930,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MoveGroup",
 			Handler:    _Meta_MoveGroup_Handler,
+		},
+		{
+			MethodName: "Replicas",
+			Handler:    _Meta_Replicas_Handler,
 		},
 		{
 			MethodName: "GroupStarted",

@@ -72,7 +72,7 @@ func (x MetaAuthority_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaAuthority_Phase.Descriptor instead.
 func (MetaAuthority_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{20, 0}
+	return file_meta_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type MetaNode_State int32
@@ -121,7 +121,7 @@ func (x MetaNode_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaNode_State.Descriptor instead.
 func (MetaNode_State) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{21, 0}
+	return file_meta_proto_rawDescGZIP(), []int{22, 0}
 }
 
 // MetaCommand is one replicated command.
@@ -154,6 +154,7 @@ type MetaCommand struct {
 	//	*MetaCommand_LeaveTrash
 	//	*MetaCommand_LeftTrash
 	//	*MetaCommand_EndRestore
+	//	*MetaCommand_SetReplicas
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -419,6 +420,15 @@ func (x *MetaCommand) GetEndRestore() *MetaEndRestore {
 	return nil
 }
 
+func (x *MetaCommand) GetSetReplicas() *MetaSetReplicas {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_SetReplicas); ok {
+			return x.SetReplicas
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -519,6 +529,10 @@ type MetaCommand_EndRestore struct {
 	EndRestore *MetaEndRestore `protobuf:"bytes,90,opt,name=end_restore,json=endRestore,proto3,oneof"` // only in clusters that a restore has founded with format 0.13
 }
 
+type MetaCommand_SetReplicas struct {
+	SetReplicas *MetaSetReplicas `protobuf:"bytes,100,opt,name=set_replicas,json=setReplicas,proto3,oneof"` // behind the gate of 0.14
+}
+
 func (*MetaCommand_RecordKey) isMetaCommand_Op() {}
 
 func (*MetaCommand_BeginRotation) isMetaCommand_Op() {}
@@ -567,6 +581,61 @@ func (*MetaCommand_LeftTrash) isMetaCommand_Op() {}
 
 func (*MetaCommand_EndRestore) isMetaCommand_Op() {}
 
+func (*MetaCommand_SetReplicas) isMetaCommand_Op() {}
+
+// MetaSetReplicas sets how many replicas every group should have.
+type MetaSetReplicas struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Fixed         *uint32                `protobuf:"varint,1,opt,name=fixed,proto3,oneof" json:"fixed,omitempty"`   // see MetaGroup.fixed_replicas; absent: stays
+	Automatic     uint32                 `protobuf:"varint,2,opt,name=automatic,proto3" json:"automatic,omitempty"` // the number if none is fixed
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaSetReplicas) Reset() {
+	*x = MetaSetReplicas{}
+	mi := &file_meta_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaSetReplicas) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaSetReplicas) ProtoMessage() {}
+
+func (x *MetaSetReplicas) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaSetReplicas.ProtoReflect.Descriptor instead.
+func (*MetaSetReplicas) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *MetaSetReplicas) GetFixed() uint32 {
+	if x != nil && x.Fixed != nil {
+		return *x.Fixed
+	}
+	return 0
+}
+
+func (x *MetaSetReplicas) GetAutomatic() uint32 {
+	if x != nil {
+		return x.Automatic
+	}
+	return 0
+}
+
 type MetaEndRestore struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -575,7 +644,7 @@ type MetaEndRestore struct {
 
 func (x *MetaEndRestore) Reset() {
 	*x = MetaEndRestore{}
-	mi := &file_meta_proto_msgTypes[1]
+	mi := &file_meta_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +656,7 @@ func (x *MetaEndRestore) String() string {
 func (*MetaEndRestore) ProtoMessage() {}
 
 func (x *MetaEndRestore) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[1]
+	mi := &file_meta_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +669,7 @@ func (x *MetaEndRestore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaEndRestore.ProtoReflect.Descriptor instead.
 func (*MetaEndRestore) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{1}
+	return file_meta_proto_rawDescGZIP(), []int{2}
 }
 
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
@@ -619,7 +688,7 @@ type MetaInit struct {
 
 func (x *MetaInit) Reset() {
 	*x = MetaInit{}
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +700,7 @@ func (x *MetaInit) String() string {
 func (*MetaInit) ProtoMessage() {}
 
 func (x *MetaInit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +713,7 @@ func (x *MetaInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaInit.ProtoReflect.Descriptor instead.
 func (*MetaInit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{2}
+	return file_meta_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MetaInit) GetCluster() string {
@@ -706,7 +775,7 @@ type MetaFinalize struct {
 
 func (x *MetaFinalize) Reset() {
 	*x = MetaFinalize{}
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +787,7 @@ func (x *MetaFinalize) String() string {
 func (*MetaFinalize) ProtoMessage() {}
 
 func (x *MetaFinalize) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +800,7 @@ func (x *MetaFinalize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaFinalize.ProtoReflect.Descriptor instead.
 func (*MetaFinalize) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{3}
+	return file_meta_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MetaFinalize) GetFormat() string {
@@ -755,7 +824,7 @@ type MetaMintToken struct {
 
 func (x *MetaMintToken) Reset() {
 	*x = MetaMintToken{}
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +836,7 @@ func (x *MetaMintToken) String() string {
 func (*MetaMintToken) ProtoMessage() {}
 
 func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +849,7 @@ func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintToken.ProtoReflect.Descriptor instead.
 func (*MetaMintToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{4}
+	return file_meta_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MetaMintToken) GetHash() []byte {
@@ -832,7 +901,7 @@ type MetaAdmit struct {
 
 func (x *MetaAdmit) Reset() {
 	*x = MetaAdmit{}
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -844,7 +913,7 @@ func (x *MetaAdmit) String() string {
 func (*MetaAdmit) ProtoMessage() {}
 
 func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -857,7 +926,7 @@ func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmit.ProtoReflect.Descriptor instead.
 func (*MetaAdmit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{5}
+	return file_meta_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MetaAdmit) GetHash() []byte {
@@ -908,7 +977,7 @@ type MetaRegister struct {
 
 func (x *MetaRegister) Reset() {
 	*x = MetaRegister{}
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +989,7 @@ func (x *MetaRegister) String() string {
 func (*MetaRegister) ProtoMessage() {}
 
 func (x *MetaRegister) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1002,7 @@ func (x *MetaRegister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegister.ProtoReflect.Descriptor instead.
 func (*MetaRegister) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{6}
+	return file_meta_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaRegister) GetNode() uint64 {
@@ -977,7 +1046,7 @@ type MetaSetNode struct {
 
 func (x *MetaSetNode) Reset() {
 	*x = MetaSetNode{}
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -989,7 +1058,7 @@ func (x *MetaSetNode) String() string {
 func (*MetaSetNode) ProtoMessage() {}
 
 func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1002,7 +1071,7 @@ func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNode.ProtoReflect.Descriptor instead.
 func (*MetaSetNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{7}
+	return file_meta_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MetaSetNode) GetNode() uint64 {
@@ -1044,7 +1113,7 @@ type MetaRemoveNode struct {
 
 func (x *MetaRemoveNode) Reset() {
 	*x = MetaRemoveNode{}
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +1125,7 @@ func (x *MetaRemoveNode) String() string {
 func (*MetaRemoveNode) ProtoMessage() {}
 
 func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +1138,7 @@ func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNode.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{8}
+	return file_meta_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MetaRemoveNode) GetNode() uint64 {
@@ -1097,7 +1166,7 @@ type MetaRecordKey struct {
 
 func (x *MetaRecordKey) Reset() {
 	*x = MetaRecordKey{}
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1178,7 @@ func (x *MetaRecordKey) String() string {
 func (*MetaRecordKey) ProtoMessage() {}
 
 func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1191,7 @@ func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRecordKey.ProtoReflect.Descriptor instead.
 func (*MetaRecordKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{9}
+	return file_meta_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MetaRecordKey) GetNode() uint64 {
@@ -1148,7 +1217,7 @@ type MetaBeginRotation struct {
 
 func (x *MetaBeginRotation) Reset() {
 	*x = MetaBeginRotation{}
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1160,7 +1229,7 @@ func (x *MetaBeginRotation) String() string {
 func (*MetaBeginRotation) ProtoMessage() {}
 
 func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1173,7 +1242,7 @@ func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaBeginRotation.ProtoReflect.Descriptor instead.
 func (*MetaBeginRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{10}
+	return file_meta_proto_rawDescGZIP(), []int{11}
 }
 
 // MetaAdvanceRotation ends the present phase of a rotation.
@@ -1190,7 +1259,7 @@ type MetaAdvanceRotation struct {
 
 func (x *MetaAdvanceRotation) Reset() {
 	*x = MetaAdvanceRotation{}
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1271,7 @@ func (x *MetaAdvanceRotation) String() string {
 func (*MetaAdvanceRotation) ProtoMessage() {}
 
 func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1284,7 @@ func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdvanceRotation.ProtoReflect.Descriptor instead.
 func (*MetaAdvanceRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{11}
+	return file_meta_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MetaAdvanceRotation) GetIfEpoch() uint64 {
@@ -1260,7 +1329,7 @@ type MetaPlace struct {
 
 func (x *MetaPlace) Reset() {
 	*x = MetaPlace{}
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1341,7 @@ func (x *MetaPlace) String() string {
 func (*MetaPlace) ProtoMessage() {}
 
 func (x *MetaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1354,7 @@ func (x *MetaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPlace.ProtoReflect.Descriptor instead.
 func (*MetaPlace) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{12}
+	return file_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaPlace) GetGroup() uint64 {
@@ -1333,7 +1402,7 @@ type MetaGroupStarted struct {
 
 func (x *MetaGroupStarted) Reset() {
 	*x = MetaGroupStarted{}
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1414,7 @@ func (x *MetaGroupStarted) String() string {
 func (*MetaGroupStarted) ProtoMessage() {}
 
 func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1427,7 @@ func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStarted.ProtoReflect.Descriptor instead.
 func (*MetaGroupStarted) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{13}
+	return file_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaGroupStarted) GetGroup() uint64 {
@@ -1382,7 +1451,7 @@ type MetaCreateDescriptor struct {
 
 func (x *MetaCreateDescriptor) Reset() {
 	*x = MetaCreateDescriptor{}
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1463,7 @@ func (x *MetaCreateDescriptor) String() string {
 func (*MetaCreateDescriptor) ProtoMessage() {}
 
 func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1476,7 @@ func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14}
+	return file_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaCreateDescriptor) GetKind() string {
@@ -1463,7 +1532,7 @@ type MetaMarkDropping struct {
 
 func (x *MetaMarkDropping) Reset() {
 	*x = MetaMarkDropping{}
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1544,7 @@ func (x *MetaMarkDropping) String() string {
 func (*MetaMarkDropping) ProtoMessage() {}
 
 func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1557,7 @@ func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMarkDropping.ProtoReflect.Descriptor instead.
 func (*MetaMarkDropping) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15}
+	return file_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaMarkDropping) GetKind() string {
@@ -1515,7 +1584,7 @@ type MetaRemoveDescriptor struct {
 
 func (x *MetaRemoveDescriptor) Reset() {
 	*x = MetaRemoveDescriptor{}
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1596,7 @@ func (x *MetaRemoveDescriptor) String() string {
 func (*MetaRemoveDescriptor) ProtoMessage() {}
 
 func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1609,7 @@ func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaRemoveDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{16}
+	return file_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaRemoveDescriptor) GetKind() string {
@@ -1574,7 +1643,7 @@ type MetaSetPerm struct {
 
 func (x *MetaSetPerm) Reset() {
 	*x = MetaSetPerm{}
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1655,7 @@ func (x *MetaSetPerm) String() string {
 func (*MetaSetPerm) ProtoMessage() {}
 
 func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1668,7 @@ func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPerm.ProtoReflect.Descriptor instead.
 func (*MetaSetPerm) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{17}
+	return file_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaSetPerm) GetKind() string {
@@ -1670,7 +1739,7 @@ type MetaResult struct {
 
 func (x *MetaResult) Reset() {
 	*x = MetaResult{}
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1751,7 @@ func (x *MetaResult) String() string {
 func (*MetaResult) ProtoMessage() {}
 
 func (x *MetaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1764,7 @@ func (x *MetaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaResult.ProtoReflect.Descriptor instead.
 func (*MetaResult) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{18}
+	return file_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaResult) GetNode() *MetaNode {
@@ -1739,7 +1808,7 @@ type MetaCluster struct {
 
 func (x *MetaCluster) Reset() {
 	*x = MetaCluster{}
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1820,7 @@ func (x *MetaCluster) String() string {
 func (*MetaCluster) ProtoMessage() {}
 
 func (x *MetaCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1833,7 @@ func (x *MetaCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCluster.ProtoReflect.Descriptor instead.
 func (*MetaCluster) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{19}
+	return file_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaCluster) GetCluster() string {
@@ -1858,7 +1927,7 @@ type MetaAuthority struct {
 
 func (x *MetaAuthority) Reset() {
 	*x = MetaAuthority{}
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1939,7 @@ func (x *MetaAuthority) String() string {
 func (*MetaAuthority) ProtoMessage() {}
 
 func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +1952,7 @@ func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuthority.ProtoReflect.Descriptor instead.
 func (*MetaAuthority) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{20}
+	return file_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaAuthority) GetPhase() MetaAuthority_Phase {
@@ -1942,7 +2011,7 @@ type MetaNode struct {
 
 func (x *MetaNode) Reset() {
 	*x = MetaNode{}
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2023,7 @@ func (x *MetaNode) String() string {
 func (*MetaNode) ProtoMessage() {}
 
 func (x *MetaNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2036,7 @@ func (x *MetaNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNode.ProtoReflect.Descriptor instead.
 func (*MetaNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{21}
+	return file_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaNode) GetId() uint64 {
@@ -2069,7 +2138,7 @@ type MetaToken struct {
 
 func (x *MetaToken) Reset() {
 	*x = MetaToken{}
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2150,7 @@ func (x *MetaToken) String() string {
 func (*MetaToken) ProtoMessage() {}
 
 func (x *MetaToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2163,7 @@ func (x *MetaToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaToken.ProtoReflect.Descriptor instead.
 func (*MetaToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{22}
+	return file_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaToken) GetExpiresMs() int64 {
@@ -2145,21 +2214,22 @@ type MetaGroup struct {
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	Want          uint32                 `protobuf:"varint,4,opt,name=want,proto3" json:"want,omitempty"`           // replicas to have when there are nodes for it
-	Nodes         []uint64               `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`  // that should hold a replica
-	Bootstrap     uint64                 `protobuf:"varint,6,opt,name=bootstrap,proto3" json:"bootstrap,omitempty"` // the node that makes the group of nothing; 0 once it has run
-	Version       uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`     // raft index of the last change
-	Pinned        bool                   `protobuf:"varint,8,opt,name=pinned,proto3" json:"pinned,omitempty"`       // placed by a person: not moved for evenness or a better spread
-	Prefer        uint64                 `protobuf:"varint,9,opt,name=prefer,proto3" json:"prefer,omitempty"`       // the node that should lead while it can; 0: any
-	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`       // only of the meta group: the cluster's format version, if that is 0.12.0 or later
-	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"` // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
+	Want          uint32                 `protobuf:"varint,4,opt,name=want,proto3" json:"want,omitempty"`                                          // replicas to have when there are nodes for it
+	Nodes         []uint64               `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`                                 // that should hold a replica
+	Bootstrap     uint64                 `protobuf:"varint,6,opt,name=bootstrap,proto3" json:"bootstrap,omitempty"`                                // the node that makes the group of nothing; 0 once it has run
+	Version       uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                                    // raft index of the last change
+	Pinned        bool                   `protobuf:"varint,8,opt,name=pinned,proto3" json:"pinned,omitempty"`                                      // placed by a person: not moved for evenness or a better spread
+	Prefer        uint64                 `protobuf:"varint,9,opt,name=prefer,proto3" json:"prefer,omitempty"`                                      // the node that should lead while it can; 0: any
+	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`                                      // only of the meta group: the cluster's format version, if that is 0.12.0 or later
+	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                                // only of the meta group: CLUSTER/ID of the backup whose blocks are not all back
+	FixedReplicas uint32                 `protobuf:"varint,100,opt,name=fixed_replicas,json=fixedReplicas,proto3" json:"fixed_replicas,omitempty"` // only of the meta group: an administrator's choice of want; 0: by the cluster's size
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaGroup) Reset() {
 	*x = MetaGroup{}
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2241,7 @@ func (x *MetaGroup) String() string {
 func (*MetaGroup) ProtoMessage() {}
 
 func (x *MetaGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2254,7 @@ func (x *MetaGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroup.ProtoReflect.Descriptor instead.
 func (*MetaGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{23}
+	return file_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaGroup) GetId() uint64 {
@@ -2264,6 +2334,13 @@ func (x *MetaGroup) GetRestoring() string {
 	return ""
 }
 
+func (x *MetaGroup) GetFixedReplicas() uint32 {
+	if x != nil {
+		return x.FixedReplicas
+	}
+	return 0
+}
+
 // MetaDescriptor names a table or topic.
 type MetaDescriptor struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2284,7 +2361,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2373,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2386,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{24}
+	return file_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2403,7 +2480,7 @@ type MetaTrash struct {
 
 func (x *MetaTrash) Reset() {
 	*x = MetaTrash{}
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2492,7 @@ func (x *MetaTrash) String() string {
 func (*MetaTrash) ProtoMessage() {}
 
 func (x *MetaTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2505,7 @@ func (x *MetaTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaTrash.ProtoReflect.Descriptor instead.
 func (*MetaTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{25}
+	return file_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaTrash) GetEntry() string {
@@ -2481,7 +2558,7 @@ type MetaEnterTrash struct {
 
 func (x *MetaEnterTrash) Reset() {
 	*x = MetaEnterTrash{}
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2570,7 @@ func (x *MetaEnterTrash) String() string {
 func (*MetaEnterTrash) ProtoMessage() {}
 
 func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2583,7 @@ func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaEnterTrash.ProtoReflect.Descriptor instead.
 func (*MetaEnterTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{26}
+	return file_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MetaEnterTrash) GetKind() string {
@@ -2565,7 +2642,7 @@ type MetaLeaveTrash struct {
 
 func (x *MetaLeaveTrash) Reset() {
 	*x = MetaLeaveTrash{}
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2654,7 @@ func (x *MetaLeaveTrash) String() string {
 func (*MetaLeaveTrash) ProtoMessage() {}
 
 func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2667,7 @@ func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeaveTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeaveTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{27}
+	return file_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaLeaveTrash) GetKind() string {
@@ -2641,7 +2718,7 @@ type MetaLeftTrash struct {
 
 func (x *MetaLeftTrash) Reset() {
 	*x = MetaLeftTrash{}
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2653,7 +2730,7 @@ func (x *MetaLeftTrash) String() string {
 func (*MetaLeftTrash) ProtoMessage() {}
 
 func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2666,7 +2743,7 @@ func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeftTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeftTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{28}
+	return file_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaLeftTrash) GetKind() string {
@@ -2715,7 +2792,7 @@ type MetaAuth struct {
 
 func (x *MetaAuth) Reset() {
 	*x = MetaAuth{}
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2804,7 @@ func (x *MetaAuth) String() string {
 func (*MetaAuth) ProtoMessage() {}
 
 func (x *MetaAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2817,7 @@ func (x *MetaAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuth.ProtoReflect.Descriptor instead.
 func (*MetaAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{29}
+	return file_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaAuth) GetVersion() uint64 {
@@ -2817,7 +2894,7 @@ type MetaIdentity struct {
 
 func (x *MetaIdentity) Reset() {
 	*x = MetaIdentity{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2906,7 @@ func (x *MetaIdentity) String() string {
 func (*MetaIdentity) ProtoMessage() {}
 
 func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2919,7 @@ func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaIdentity.ProtoReflect.Descriptor instead.
 func (*MetaIdentity) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaIdentity) GetIssuer() string {
@@ -2877,7 +2954,7 @@ type MetaProtocol struct {
 
 func (x *MetaProtocol) Reset() {
 	*x = MetaProtocol{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2889,7 +2966,7 @@ func (x *MetaProtocol) String() string {
 func (*MetaProtocol) ProtoMessage() {}
 
 func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2902,7 +2979,7 @@ func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaProtocol.ProtoReflect.Descriptor instead.
 func (*MetaProtocol) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaProtocol) GetName() string {
@@ -2986,7 +3063,7 @@ type MetaCredential struct {
 
 func (x *MetaCredential) Reset() {
 	*x = MetaCredential{}
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3075,7 @@ func (x *MetaCredential) String() string {
 func (*MetaCredential) ProtoMessage() {}
 
 func (x *MetaCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3088,7 @@ func (x *MetaCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCredential.ProtoReflect.Descriptor instead.
 func (*MetaCredential) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{32}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaCredential) GetProtocol() string {
@@ -3091,7 +3168,7 @@ type MetaUser struct {
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3180,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3193,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{33}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaUser) GetName() string {
@@ -3207,7 +3284,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3219,7 +3296,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3232,7 +3309,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{34}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -3264,7 +3341,7 @@ type MetaChangeAuth struct {
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3276,7 +3353,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3289,7 +3366,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -3358,7 +3435,7 @@ type MetaLogin struct {
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3447,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3460,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{36}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -3502,7 +3579,7 @@ type MetaWebSession struct {
 
 func (x *MetaWebSession) Reset() {
 	*x = MetaWebSession{}
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3514,7 +3591,7 @@ func (x *MetaWebSession) String() string {
 func (*MetaWebSession) ProtoMessage() {}
 
 func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3527,7 +3604,7 @@ func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWebSession.ProtoReflect.Descriptor instead.
 func (*MetaWebSession) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{37}
+	return file_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaWebSession) GetHash() []byte {
@@ -3598,7 +3675,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3687,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3700,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{38}
+	return file_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3661,7 +3738,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3673,7 +3750,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3686,7 +3763,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{39}
+	return file_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3736,7 +3813,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +3825,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +3838,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{40}
+	return file_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -3790,7 +3867,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xad\f\n" +
+	"meta.proto\x12\rdc.command.v1\"\xf2\f\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
 	"\n" +
@@ -3826,8 +3903,13 @@ const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"left_trash\x18> \x01(\v2\x1c.dc.command.v1.MetaLeftTrashH\x00R\tleftTrash\x12@\n" +
 	"\vend_restore\x18Z \x01(\v2\x1d.dc.command.v1.MetaEndRestoreH\x00R\n" +
-	"endRestoreB\x04\n" +
-	"\x02op\"\x10\n" +
+	"endRestore\x12C\n" +
+	"\fset_replicas\x18d \x01(\v2\x1e.dc.command.v1.MetaSetReplicasH\x00R\vsetReplicasB\x04\n" +
+	"\x02op\"T\n" +
+	"\x0fMetaSetReplicas\x12\x19\n" +
+	"\x05fixed\x18\x01 \x01(\rH\x00R\x05fixed\x88\x01\x01\x12\x1c\n" +
+	"\tautomatic\x18\x02 \x01(\rR\tautomaticB\b\n" +
+	"\x06_fixed\"\x10\n" +
 	"\x0eMetaEndRestore\"\xfe\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
@@ -3989,7 +4071,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x06labels\x183 \x03(\v2$.dc.command.v1.MetaToken.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb2\x02\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4001,7 +4083,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x06pinned\x18\b \x01(\bR\x06pinned\x12\x16\n" +
 	"\x06prefer\x18\t \x01(\x04R\x06prefer\x12\x16\n" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x12\x1c\n" +
-	"\trestoring\x18Z \x01(\tR\trestoring\"\x97\x02\n" +
+	"\trestoring\x18Z \x01(\tR\trestoring\x12%\n" +
+	"\x0efixed_replicas\x18d \x01(\rR\rfixedReplicas\"\x97\x02\n" +
 	"\x0eMetaDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -4165,114 +4248,116 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
 	(*MetaCommand)(nil),          // 2: dc.command.v1.MetaCommand
-	(*MetaEndRestore)(nil),       // 3: dc.command.v1.MetaEndRestore
-	(*MetaInit)(nil),             // 4: dc.command.v1.MetaInit
-	(*MetaFinalize)(nil),         // 5: dc.command.v1.MetaFinalize
-	(*MetaMintToken)(nil),        // 6: dc.command.v1.MetaMintToken
-	(*MetaAdmit)(nil),            // 7: dc.command.v1.MetaAdmit
-	(*MetaRegister)(nil),         // 8: dc.command.v1.MetaRegister
-	(*MetaSetNode)(nil),          // 9: dc.command.v1.MetaSetNode
-	(*MetaRemoveNode)(nil),       // 10: dc.command.v1.MetaRemoveNode
-	(*MetaRecordKey)(nil),        // 11: dc.command.v1.MetaRecordKey
-	(*MetaBeginRotation)(nil),    // 12: dc.command.v1.MetaBeginRotation
-	(*MetaAdvanceRotation)(nil),  // 13: dc.command.v1.MetaAdvanceRotation
-	(*MetaPlace)(nil),            // 14: dc.command.v1.MetaPlace
-	(*MetaGroupStarted)(nil),     // 15: dc.command.v1.MetaGroupStarted
-	(*MetaCreateDescriptor)(nil), // 16: dc.command.v1.MetaCreateDescriptor
-	(*MetaMarkDropping)(nil),     // 17: dc.command.v1.MetaMarkDropping
-	(*MetaRemoveDescriptor)(nil), // 18: dc.command.v1.MetaRemoveDescriptor
-	(*MetaSetPerm)(nil),          // 19: dc.command.v1.MetaSetPerm
-	(*MetaResult)(nil),           // 20: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 21: dc.command.v1.MetaCluster
-	(*MetaAuthority)(nil),        // 22: dc.command.v1.MetaAuthority
-	(*MetaNode)(nil),             // 23: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 24: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 25: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 26: dc.command.v1.MetaDescriptor
-	(*MetaTrash)(nil),            // 27: dc.command.v1.MetaTrash
-	(*MetaEnterTrash)(nil),       // 28: dc.command.v1.MetaEnterTrash
-	(*MetaLeaveTrash)(nil),       // 29: dc.command.v1.MetaLeaveTrash
-	(*MetaLeftTrash)(nil),        // 30: dc.command.v1.MetaLeftTrash
-	(*MetaAuth)(nil),             // 31: dc.command.v1.MetaAuth
-	(*MetaIdentity)(nil),         // 32: dc.command.v1.MetaIdentity
-	(*MetaProtocol)(nil),         // 33: dc.command.v1.MetaProtocol
-	(*MetaCredential)(nil),       // 34: dc.command.v1.MetaCredential
-	(*MetaUser)(nil),             // 35: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 36: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 37: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 38: dc.command.v1.MetaLogin
-	(*MetaWebSession)(nil),       // 39: dc.command.v1.MetaWebSession
-	(*MetaSecretKey)(nil),        // 40: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 41: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 42: dc.command.v1.MetaPutSecret
-	nil,                          // 43: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 44: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 45: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 46: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 47: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaSetReplicas)(nil),      // 3: dc.command.v1.MetaSetReplicas
+	(*MetaEndRestore)(nil),       // 4: dc.command.v1.MetaEndRestore
+	(*MetaInit)(nil),             // 5: dc.command.v1.MetaInit
+	(*MetaFinalize)(nil),         // 6: dc.command.v1.MetaFinalize
+	(*MetaMintToken)(nil),        // 7: dc.command.v1.MetaMintToken
+	(*MetaAdmit)(nil),            // 8: dc.command.v1.MetaAdmit
+	(*MetaRegister)(nil),         // 9: dc.command.v1.MetaRegister
+	(*MetaSetNode)(nil),          // 10: dc.command.v1.MetaSetNode
+	(*MetaRemoveNode)(nil),       // 11: dc.command.v1.MetaRemoveNode
+	(*MetaRecordKey)(nil),        // 12: dc.command.v1.MetaRecordKey
+	(*MetaBeginRotation)(nil),    // 13: dc.command.v1.MetaBeginRotation
+	(*MetaAdvanceRotation)(nil),  // 14: dc.command.v1.MetaAdvanceRotation
+	(*MetaPlace)(nil),            // 15: dc.command.v1.MetaPlace
+	(*MetaGroupStarted)(nil),     // 16: dc.command.v1.MetaGroupStarted
+	(*MetaCreateDescriptor)(nil), // 17: dc.command.v1.MetaCreateDescriptor
+	(*MetaMarkDropping)(nil),     // 18: dc.command.v1.MetaMarkDropping
+	(*MetaRemoveDescriptor)(nil), // 19: dc.command.v1.MetaRemoveDescriptor
+	(*MetaSetPerm)(nil),          // 20: dc.command.v1.MetaSetPerm
+	(*MetaResult)(nil),           // 21: dc.command.v1.MetaResult
+	(*MetaCluster)(nil),          // 22: dc.command.v1.MetaCluster
+	(*MetaAuthority)(nil),        // 23: dc.command.v1.MetaAuthority
+	(*MetaNode)(nil),             // 24: dc.command.v1.MetaNode
+	(*MetaToken)(nil),            // 25: dc.command.v1.MetaToken
+	(*MetaGroup)(nil),            // 26: dc.command.v1.MetaGroup
+	(*MetaDescriptor)(nil),       // 27: dc.command.v1.MetaDescriptor
+	(*MetaTrash)(nil),            // 28: dc.command.v1.MetaTrash
+	(*MetaEnterTrash)(nil),       // 29: dc.command.v1.MetaEnterTrash
+	(*MetaLeaveTrash)(nil),       // 30: dc.command.v1.MetaLeaveTrash
+	(*MetaLeftTrash)(nil),        // 31: dc.command.v1.MetaLeftTrash
+	(*MetaAuth)(nil),             // 32: dc.command.v1.MetaAuth
+	(*MetaIdentity)(nil),         // 33: dc.command.v1.MetaIdentity
+	(*MetaProtocol)(nil),         // 34: dc.command.v1.MetaProtocol
+	(*MetaCredential)(nil),       // 35: dc.command.v1.MetaCredential
+	(*MetaUser)(nil),             // 36: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 37: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 38: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 39: dc.command.v1.MetaLogin
+	(*MetaWebSession)(nil),       // 40: dc.command.v1.MetaWebSession
+	(*MetaSecretKey)(nil),        // 41: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 42: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 43: dc.command.v1.MetaPutSecret
+	nil,                          // 44: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 45: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 46: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 47: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 48: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
-	11, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
-	12, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
-	13, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
-	4,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
-	6,  // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
-	7,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
-	8,  // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
-	9,  // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
-	10, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
-	14, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
-	15, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
-	16, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
-	17, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
-	18, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	25, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
-	19, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
-	5,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	37, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	38, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	42, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
-	28, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
-	29, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
-	30, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
-	3,  // 23: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
-	23, // 24: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	25, // 25: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	37, // 26: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	43, // 27: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	44, // 28: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	45, // 29: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	23, // 30: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	25, // 31: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	26, // 32: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	22, // 33: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	40, // 34: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
-	0,  // 35: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
-	1,  // 36: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	46, // 37: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	47, // 38: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
-	27, // 39: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
-	33, // 40: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
-	34, // 41: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
-	34, // 42: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
-	32, // 43: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
-	31, // 44: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	35, // 45: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	36, // 46: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	39, // 47: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
-	32, // 48: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
-	41, // 49: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	40, // 50: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	12, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
+	13, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
+	14, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
+	5,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
+	7,  // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
+	8,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
+	9,  // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
+	10, // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
+	11, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
+	15, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
+	16, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
+	17, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
+	18, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
+	19, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
+	26, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	20, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
+	6,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
+	38, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	39, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	43, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	29, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
+	30, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
+	31, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
+	4,  // 23: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
+	3,  // 24: dc.command.v1.MetaCommand.set_replicas:type_name -> dc.command.v1.MetaSetReplicas
+	24, // 25: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	26, // 26: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	38, // 27: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	44, // 28: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	45, // 29: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	46, // 30: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	24, // 31: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	26, // 32: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	27, // 33: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	23, // 34: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	41, // 35: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	0,  // 36: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 37: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	47, // 38: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	48, // 39: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	28, // 40: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
+	34, // 41: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
+	35, // 42: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
+	35, // 43: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
+	33, // 44: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
+	32, // 45: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	36, // 46: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	37, // 47: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	40, // 48: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
+	33, // 49: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
+	42, // 50: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	41, // 51: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -4305,18 +4390,20 @@ func file_meta_proto_init() {
 		(*MetaCommand_LeaveTrash)(nil),
 		(*MetaCommand_LeftTrash)(nil),
 		(*MetaCommand_EndRestore)(nil),
+		(*MetaCommand_SetReplicas)(nil),
 	}
-	file_meta_proto_msgTypes[7].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[12].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[17].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[33].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[1].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[8].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[13].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[18].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
