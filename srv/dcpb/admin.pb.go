@@ -80,9 +80,12 @@ type AdminStatusReply struct {
 	FormatVersion string                 `protobuf:"bytes,30,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // the release whose formats the cluster writes
 	Finalized     bool                   `protobuf:"varint,31,opt,name=finalized,proto3" json:"finalized,omitempty"`                             // it is the release of the answering daemon
 	Restoring     string                 `protobuf:"bytes,90,opt,name=restoring,proto3" json:"restoring,omitempty"`                              // CLUSTER/ID of the backup whose blocks are not all back
-	Tolerance     *Tolerance             `protobuf:"bytes,100,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                             // absent if stale
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The daemon leaves these two empty, since they take a call to every node. `dcctl status` fills them in.
+	Alerts          []*MetricsAlert `protobuf:"bytes,110,rep,name=alerts,proto3" json:"alerts,omitempty"`
+	AlertsUnchecked string          `protobuf:"bytes,111,opt,name=alerts_unchecked,json=alertsUnchecked,proto3" json:"alerts_unchecked,omitempty"` // why some or all alerts are not known
+	Tolerance       *Tolerance      `protobuf:"bytes,100,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                                    // absent if stale
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AdminStatusReply) Reset() {
@@ -188,6 +191,20 @@ func (x *AdminStatusReply) GetFinalized() bool {
 func (x *AdminStatusReply) GetRestoring() string {
 	if x != nil {
 		return x.Restoring
+	}
+	return ""
+}
+
+func (x *AdminStatusReply) GetAlerts() []*MetricsAlert {
+	if x != nil {
+		return x.Alerts
+	}
+	return nil
+}
+
+func (x *AdminStatusReply) GetAlertsUnchecked() string {
+	if x != nil {
+		return x.AlertsUnchecked
 	}
 	return ""
 }
@@ -1878,9 +1895,9 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\";\n" +
+	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\fheader.proto\x1a\x15metrics_service.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x94\x03\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xec\x03\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x12\n" +
@@ -1892,7 +1909,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12%\n" +
 	"\x0eformat_version\x18\x1e \x01(\tR\rformatVersion\x12\x1c\n" +
 	"\tfinalized\x18\x1f \x01(\bR\tfinalized\x12\x1c\n" +
-	"\trestoring\x18Z \x01(\tR\trestoring\x12.\n" +
+	"\trestoring\x18Z \x01(\tR\trestoring\x12+\n" +
+	"\x06alerts\x18n \x03(\v2\x13.dc.v1.MetricsAlertR\x06alerts\x12)\n" +
+	"\x10alerts_unchecked\x18o \x01(\tR\x0falertsUnchecked\x12.\n" +
 	"\ttolerance\x18d \x01(\v2\x10.dc.v1.ToleranceR\ttolerance\"Q\n" +
 	"\tTolerance\x12\x1f\n" +
 	"\bfailures\x18\x01 \x01(\rH\x00R\bfailures\x88\x01\x01\x12\x16\n" +
@@ -2092,65 +2111,67 @@ var file_admin_proto_goTypes = []any{
 	nil,                              // 26: dc.v1.AdminNode.LabelsEntry
 	nil,                              // 27: dc.v1.AdminTokenRequest.LabelsEntry
 	(*Header)(nil),                   // 28: dc.v1.Header
-	(*DataSpaceReply)(nil),           // 29: dc.v1.DataSpaceReply
-	(*DataFinding)(nil),              // 30: dc.v1.DataFinding
-	(*DataMoveRequest)(nil),          // 31: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 32: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 33: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 34: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 35: dc.v1.DataPlannerReply
+	(*MetricsAlert)(nil),             // 29: dc.v1.MetricsAlert
+	(*DataSpaceReply)(nil),           // 30: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 31: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 32: dc.v1.DataMoveRequest
+	(*DataPlannerRequest)(nil),       // 33: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 34: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 35: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 36: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
 	28, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
 	6,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
 	7,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
 	5,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
-	2,  // 4: dc.v1.AdminStatusReply.tolerance:type_name -> dc.v1.Tolerance
-	28, // 5: dc.v1.ReplicasRequest.header:type_name -> dc.v1.Header
-	26, // 6: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
-	8,  // 7: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
-	9,  // 8: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	28, // 9: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
-	12, // 10: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	28, // 11: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	27, // 12: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
-	28, // 13: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	28, // 14: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	28, // 15: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	28, // 16: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	28, // 17: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
-	29, // 18: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
-	28, // 19: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	30, // 20: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 21: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	13, // 22: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	15, // 23: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	19, // 24: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	3,  // 25: dc.v1.Admin.Replicas:input_type -> dc.v1.ReplicasRequest
-	10, // 26: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	17, // 27: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	21, // 28: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	24, // 29: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	22, // 30: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
-	31, // 31: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	32, // 32: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 33: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	14, // 34: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	16, // 35: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	20, // 36: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	4,  // 37: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
-	11, // 38: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	18, // 39: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	33, // 40: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	25, // 41: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	23, // 42: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	34, // 43: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	35, // 44: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	33, // [33:45] is the sub-list for method output_type
-	21, // [21:33] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	29, // 4: dc.v1.AdminStatusReply.alerts:type_name -> dc.v1.MetricsAlert
+	2,  // 5: dc.v1.AdminStatusReply.tolerance:type_name -> dc.v1.Tolerance
+	28, // 6: dc.v1.ReplicasRequest.header:type_name -> dc.v1.Header
+	26, // 7: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
+	8,  // 8: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
+	9,  // 9: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
+	28, // 10: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	12, // 11: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
+	28, // 12: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	27, // 13: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
+	28, // 14: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	28, // 15: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	28, // 16: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	28, // 17: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	28, // 18: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	30, // 19: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	28, // 20: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	31, // 21: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 22: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	13, // 23: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	15, // 24: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	19, // 25: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	3,  // 26: dc.v1.Admin.Replicas:input_type -> dc.v1.ReplicasRequest
+	10, // 27: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	17, // 28: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	21, // 29: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	24, // 30: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	22, // 31: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	32, // 32: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	33, // 33: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 34: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	14, // 35: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	16, // 36: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	20, // 37: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	4,  // 38: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
+	11, // 39: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	18, // 40: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	34, // 41: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	25, // 42: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	23, // 43: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	35, // 44: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	36, // 45: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	34, // [34:46] is the sub-list for method output_type
+	22, // [22:34] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -2160,6 +2181,7 @@ func file_admin_proto_init() {
 	}
 	file_data_service_proto_init()
 	file_header_proto_init()
+	file_metrics_service_proto_init()
 	file_admin_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -5747,6 +5747,7 @@ type DataCareReply struct {
 	Wanted        uint64                 `protobuf:"varint,19,opt,name=wanted,proto3" json:"wanted,omitempty"`                          // copies that a block should have
 	RateLimit     int64                  `protobuf:"varint,20,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`   // bytes a second for each node
 	Planner       *DataPlannerReply      `protobuf:"bytes,21,opt,name=planner,proto3" json:"planner,omitempty"`                         // only in the sum that a daemon tells dcctl
+	Outdated      bool                   `protobuf:"varint,30,opt,name=outdated,proto3" json:"outdated,omitempty"`                      // blocks have changed since the count began, or another count is due or under way
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5926,6 +5927,13 @@ func (x *DataCareReply) GetPlanner() *DataPlannerReply {
 		return x.Planner
 	}
 	return nil
+}
+
+func (x *DataCareReply) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
 }
 
 type DataCopies struct {
@@ -8952,7 +8960,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
 	"no_recount\x18\x02 \x01(\bR\tnoRecount\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"\xe5\x04\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"\x81\x05\n" +
 	"\rDataCareReply\x12\x16\n" +
 	"\x06blocks\x18\x01 \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12)\n" +
@@ -8980,7 +8988,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06wanted\x18\x13 \x01(\x04R\x06wanted\x12\x1d\n" +
 	"\n" +
 	"rate_limit\x18\x14 \x01(\x03R\trateLimit\x121\n" +
-	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"s\n" +
+	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\x12\x1a\n" +
+	"\boutdated\x18\x1e \x01(\bR\boutdated\"s\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +

@@ -37,7 +37,9 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.restore.v1.Staging", "Begin", "AddRows", "AddMessages", "AddGroup", "Configure",
 		"Indexes", "Publish", "Abandon")
 	everyMethod(rows, socketOnly, "dc.v1.Upgrade", "Finalize", "Describe", "Restart")
-	everyMethod(rows, socketOnly, "dc.doctor.v1.Doctor", "ExamineAll")
+	everyMethod(rows, socketOnly, "dc.doctor.v1.Doctor", "ExamineAll", "Alerts")
+	everyMethod(rows, socketOnly, "dc.v1.Usage", "Report")
+	everyMethod(rows, closed, "dc.v1.UsageSource", "Node", "Page", "Describe")
 	everyMethod(rows, asStranger, "dc.v1.Join", "Join")
 	everyMethod(rows, asStranger, "dc.v1.Renewal", "Renew")
 	everyMethod(rows, asNode, "dc.v1.Clock", "Wall")

@@ -68,6 +68,102 @@ func (x *ExamineRequest) GetHeader() *dcpb.Header {
 	return nil
 }
 
+type AlertsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Json          bool                   `protobuf:"varint,2,opt,name=json,proto3" json:"json,omitempty"` // read alerts.json
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AlertsRequest) Reset() {
+	*x = AlertsRequest{}
+	mi := &file_doctor_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AlertsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AlertsRequest) ProtoMessage() {}
+
+func (x *AlertsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AlertsRequest.ProtoReflect.Descriptor instead.
+func (*AlertsRequest) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AlertsRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AlertsRequest) GetJson() bool {
+	if x != nil {
+		return x.Json
+	}
+	return false
+}
+
+type AlertsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          []byte                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AlertsReply) Reset() {
+	*x = AlertsReply{}
+	mi := &file_doctor_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AlertsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AlertsReply) ProtoMessage() {}
+
+func (x *AlertsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AlertsReply.ProtoReflect.Descriptor instead.
+func (*AlertsReply) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AlertsReply) GetText() []byte {
+	if x != nil {
+		return x.Text
+	}
+	return nil
+}
+
 // Facts are measurements of one machine.
 type Facts struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
@@ -95,7 +191,7 @@ type Facts struct {
 
 func (x *Facts) Reset() {
 	*x = Facts{}
-	mi := &file_doctor_proto_msgTypes[1]
+	mi := &file_doctor_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -107,7 +203,7 @@ func (x *Facts) String() string {
 func (*Facts) ProtoMessage() {}
 
 func (x *Facts) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[1]
+	mi := &file_doctor_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -120,7 +216,7 @@ func (x *Facts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Facts.ProtoReflect.Descriptor instead.
 func (*Facts) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{1}
+	return file_doctor_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Facts) GetNode() string {
@@ -266,7 +362,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_doctor_proto_msgTypes[2]
+	mi := &file_doctor_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -278,7 +374,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[2]
+	mi := &file_doctor_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -291,7 +387,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{2}
+	return file_doctor_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Disk) GetDir() string {
@@ -368,7 +464,7 @@ type Unreachable struct {
 
 func (x *Unreachable) Reset() {
 	*x = Unreachable{}
-	mi := &file_doctor_proto_msgTypes[3]
+	mi := &file_doctor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -380,7 +476,7 @@ func (x *Unreachable) String() string {
 func (*Unreachable) ProtoMessage() {}
 
 func (x *Unreachable) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[3]
+	mi := &file_doctor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -393,7 +489,7 @@ func (x *Unreachable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unreachable.ProtoReflect.Descriptor instead.
 func (*Unreachable) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{3}
+	return file_doctor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Unreachable) GetNode() string {
@@ -423,7 +519,12 @@ const file_doctor_proto_rawDesc = "" +
 	"\n" +
 	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\fheader.proto\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xfa\x04\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"J\n" +
+	"\rAlertsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
+	"\vAlertsReply\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xfa\x04\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -460,10 +561,11 @@ const file_doctor_proto_rawDesc = "" +
 	"\vUnreachable\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason2K\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason2\x8d\x01\n" +
 	"\x06Doctor\x12A\n" +
 	"\n" +
-	"ExamineAll\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.Facts0\x012D\n" +
+	"ExamineAll\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.Facts0\x01\x12@\n" +
+	"\x06Alerts\x12\x1b.dc.doctor.v1.AlertsRequest\x1a\x19.dc.doctor.v1.AlertsReply2D\n" +
 	"\x04Node\x12<\n" +
 	"\aExamine\x12\x1c.dc.doctor.v1.ExamineRequest\x1a\x13.dc.doctor.v1.FactsB\x1fZ\x1dmissingos/srv/doctor/doctorpbb\x06proto3"
 
@@ -479,27 +581,32 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_doctor_proto_goTypes = []any{
 	(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
-	(*Facts)(nil),          // 1: dc.doctor.v1.Facts
-	(*Disk)(nil),           // 2: dc.doctor.v1.Disk
-	(*Unreachable)(nil),    // 3: dc.doctor.v1.Unreachable
-	(*dcpb.Header)(nil),    // 4: dc.v1.Header
+	(*AlertsRequest)(nil),  // 1: dc.doctor.v1.AlertsRequest
+	(*AlertsReply)(nil),    // 2: dc.doctor.v1.AlertsReply
+	(*Facts)(nil),          // 3: dc.doctor.v1.Facts
+	(*Disk)(nil),           // 4: dc.doctor.v1.Disk
+	(*Unreachable)(nil),    // 5: dc.doctor.v1.Unreachable
+	(*dcpb.Header)(nil),    // 6: dc.v1.Header
 }
 var file_doctor_proto_depIdxs = []int32{
-	4, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
-	2, // 1: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
-	3, // 2: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
-	0, // 3: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
-	0, // 4: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
-	1, // 5: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
-	1, // 6: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	6, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
+	6, // 1: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
+	4, // 2: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
+	5, // 3: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
+	0, // 4: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
+	1, // 5: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
+	0, // 6: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
+	3, // 7: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
+	2, // 8: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
+	3, // 9: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
+	7, // [7:10] is the sub-list for method output_type
+	4, // [4:7] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_doctor_proto_init() }
@@ -513,7 +620,7 @@ func file_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_doctor_proto_rawDesc), len(file_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Doctor_ExamineAll_FullMethodName = "/dc.doctor.v1.Doctor/ExamineAll"
+	Doctor_Alerts_FullMethodName     = "/dc.doctor.v1.Doctor/Alerts"
 )
 
 // DoctorClient is the client API for Doctor service.
@@ -32,6 +33,8 @@ const (
 type DoctorClient interface {
 	// ExamineAll has every member examine itself, and sends a message for each. It needs no quorum.
 	ExamineAll(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Facts], error)
+	// Alerts reads /dc/metrics/alerts for the caller. It needs neither a quorum nor a mount. Since 0.14.
+	Alerts(ctx context.Context, in *AlertsRequest, opts ...grpc.CallOption) (*AlertsReply, error)
 }
 
 type doctorClient struct {
@@ -61,6 +64,16 @@ func (c *doctorClient) ExamineAll(ctx context.Context, in *ExamineRequest, opts 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Doctor_ExamineAllClient = grpc.ServerStreamingClient[Facts]
 
+func (c *doctorClient) Alerts(ctx context.Context, in *AlertsRequest, opts ...grpc.CallOption) (*AlertsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AlertsReply)
+	err := c.cc.Invoke(ctx, Doctor_Alerts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DoctorServer is the server API for Doctor service.
 // All implementations must embed UnimplementedDoctorServer
 // for forward compatibility.
@@ -69,6 +82,8 @@ type Doctor_ExamineAllClient = grpc.ServerStreamingClient[Facts]
 type DoctorServer interface {
 	// ExamineAll has every member examine itself, and sends a message for each. It needs no quorum.
 	ExamineAll(*ExamineRequest, grpc.ServerStreamingServer[Facts]) error
+	// Alerts reads /dc/metrics/alerts for the caller. It needs neither a quorum nor a mount. Since 0.14.
+	Alerts(context.Context, *AlertsRequest) (*AlertsReply, error)
 	mustEmbedUnimplementedDoctorServer()
 }
 
@@ -81,6 +96,9 @@ type UnimplementedDoctorServer struct{}
 
 func (UnimplementedDoctorServer) ExamineAll(*ExamineRequest, grpc.ServerStreamingServer[Facts]) error {
 	return status.Error(codes.Unimplemented, "method ExamineAll not implemented")
+}
+func (UnimplementedDoctorServer) Alerts(context.Context, *AlertsRequest) (*AlertsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Alerts not implemented")
 }
 func (UnimplementedDoctorServer) mustEmbedUnimplementedDoctorServer() {}
 func (UnimplementedDoctorServer) testEmbeddedByValue()                {}
@@ -114,13 +132,36 @@ func _Doctor_ExamineAll_Handler(srv interface{}, stream grpc.ServerStream) error
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Doctor_ExamineAllServer = grpc.ServerStreamingServer[Facts]
 
+func _Doctor_Alerts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AlertsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DoctorServer).Alerts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Doctor_Alerts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DoctorServer).Alerts(ctx, req.(*AlertsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Doctor_ServiceDesc is the grpc.ServiceDesc for Doctor service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var Doctor_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "dc.doctor.v1.Doctor",
 	HandlerType: (*DoctorServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Alerts",
+			Handler:    _Doctor_Alerts_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "ExamineAll",
