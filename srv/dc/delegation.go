@@ -81,6 +81,19 @@ type Grant struct {
 type AuditEvent struct {
 	Who               Principal
 	Act, Path, Result string
+	// Admitted says that an administrator was allowed to try. A failure is then no refusal, and is never left out.
+	Admitted bool
+}
+
+// AuditResult is the [AuditEvent.Result] of an act that has returned err.
+func AuditResult(err error) string {
+	switch {
+	case err == nil:
+		return "ok"
+	case KindOf(err) == Unavailable || KindOf(err) == Interrupted: // its proposal may still be committed
+		return "outcome unknown: " + err.Error()
+	}
+	return "failed: " + err.Error()
 }
 
 // Daemon tells whether p is a daemon itself, not a caller that it speaks for. Root on a node of 0.11 looks the same.

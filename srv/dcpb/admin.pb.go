@@ -1209,6 +1209,7 @@ type AdminTokenReply struct {
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`     // as in the request; 0 from a daemon that does not know the field
 	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"` // as in the request; false from a daemon that does not know the field
+	Id            string                 `protobuf:"bytes,60,opt,name=id,proto3" json:"id,omitempty"`          // see AdminToken
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1271,6 +1272,266 @@ func (x *AdminTokenReply) GetWorker() bool {
 	return false
 }
 
+func (x *AdminTokenReply) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type AdminTokensRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminTokensRequest) Reset() {
+	*x = AdminTokensRequest{}
+	mi := &file_admin_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminTokensRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminTokensRequest) ProtoMessage() {}
+
+func (x *AdminTokensRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminTokensRequest.ProtoReflect.Descriptor instead.
+func (*AdminTokensRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *AdminTokensRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type AdminTokensReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tokens        []*AdminToken          `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminTokensReply) Reset() {
+	*x = AdminTokensReply{}
+	mi := &file_admin_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminTokensReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminTokensReply) ProtoMessage() {}
+
+func (x *AdminTokensReply) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminTokensReply.ProtoReflect.Descriptor instead.
+func (*AdminTokensReply) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *AdminTokensReply) GetTokens() []*AdminToken {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
+}
+
+// AdminToken describes a join token without its secret.
+type AdminToken struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // the beginning of its hash
+	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"` // that are left
+	Worker        bool                   `protobuf:"varint,4,opt,name=worker,proto3" json:"worker,omitempty"`
+	Maker         string                 `protobuf:"bytes,5,opt,name=maker,proto3" json:"maker,omitempty"` // a user's name, or a uid; empty if none is recorded
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminToken) Reset() {
+	*x = AdminToken{}
+	mi := &file_admin_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminToken) ProtoMessage() {}
+
+func (x *AdminToken) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminToken.ProtoReflect.Descriptor instead.
+func (*AdminToken) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *AdminToken) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *AdminToken) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *AdminToken) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
+func (x *AdminToken) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *AdminToken) GetMaker() string {
+	if x != nil {
+		return x.Maker
+	}
+	return ""
+}
+
+type AdminRevokeTokenRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"` // or its beginning
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminRevokeTokenRequest) Reset() {
+	*x = AdminRevokeTokenRequest{}
+	mi := &file_admin_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminRevokeTokenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminRevokeTokenRequest) ProtoMessage() {}
+
+func (x *AdminRevokeTokenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminRevokeTokenRequest.ProtoReflect.Descriptor instead.
+func (*AdminRevokeTokenRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *AdminRevokeTokenRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AdminRevokeTokenRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type AdminRevokeTokenReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminRevokeTokenReply) Reset() {
+	*x = AdminRevokeTokenReply{}
+	mi := &file_admin_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminRevokeTokenReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminRevokeTokenReply) ProtoMessage() {}
+
+func (x *AdminRevokeTokenReply) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminRevokeTokenReply.ProtoReflect.Descriptor instead.
+func (*AdminRevokeTokenReply) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{19}
+}
+
 type AdminDrainRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1283,7 +1544,7 @@ type AdminDrainRequest struct {
 
 func (x *AdminDrainRequest) Reset() {
 	*x = AdminDrainRequest{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1556,7 @@ func (x *AdminDrainRequest) String() string {
 func (*AdminDrainRequest) ProtoMessage() {}
 
 func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1569,7 @@ func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainRequest.ProtoReflect.Descriptor instead.
 func (*AdminDrainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdminDrainRequest) GetHeader() *Header {
@@ -1347,7 +1608,7 @@ type AdminDrainReply struct {
 
 func (x *AdminDrainReply) Reset() {
 	*x = AdminDrainReply{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1620,7 @@ func (x *AdminDrainReply) String() string {
 func (*AdminDrainReply) ProtoMessage() {}
 
 func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1633,7 @@ func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainReply.ProtoReflect.Descriptor instead.
 func (*AdminDrainReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 type AdminRemoveRequest struct {
@@ -1386,7 +1647,7 @@ type AdminRemoveRequest struct {
 
 func (x *AdminRemoveRequest) Reset() {
 	*x = AdminRemoveRequest{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1659,7 @@ func (x *AdminRemoveRequest) String() string {
 func (*AdminRemoveRequest) ProtoMessage() {}
 
 func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1672,7 @@ func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveRequest.ProtoReflect.Descriptor instead.
 func (*AdminRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AdminRemoveRequest) GetHeader() *Header {
@@ -1443,7 +1704,7 @@ type AdminRemoveReply struct {
 
 func (x *AdminRemoveReply) Reset() {
 	*x = AdminRemoveReply{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1716,7 @@ func (x *AdminRemoveReply) String() string {
 func (*AdminRemoveReply) ProtoMessage() {}
 
 func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1729,7 @@ func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveReply.ProtoReflect.Descriptor instead.
 func (*AdminRemoveReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 type AdminMoveGroupRequest struct {
@@ -1486,7 +1747,7 @@ type AdminMoveGroupRequest struct {
 
 func (x *AdminMoveGroupRequest) Reset() {
 	*x = AdminMoveGroupRequest{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1759,7 @@ func (x *AdminMoveGroupRequest) String() string {
 func (*AdminMoveGroupRequest) ProtoMessage() {}
 
 func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1772,7 @@ func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AdminMoveGroupRequest) GetHeader() *Header {
@@ -1571,7 +1832,7 @@ type AdminMoveGroupReply struct {
 
 func (x *AdminMoveGroupReply) Reset() {
 	*x = AdminMoveGroupReply{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +1844,7 @@ func (x *AdminMoveGroupReply) String() string {
 func (*AdminMoveGroupReply) ProtoMessage() {}
 
 func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +1857,7 @@ func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 type AdminDataStatusRequest struct {
@@ -1608,7 +1869,7 @@ type AdminDataStatusRequest struct {
 
 func (x *AdminDataStatusRequest) Reset() {
 	*x = AdminDataStatusRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1881,7 @@ func (x *AdminDataStatusRequest) String() string {
 func (*AdminDataStatusRequest) ProtoMessage() {}
 
 func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1894,7 @@ func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataStatusRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AdminDataStatusRequest) GetHeader() *Header {
@@ -1656,7 +1917,7 @@ type AdminDataGroupsRequest struct {
 
 func (x *AdminDataGroupsRequest) Reset() {
 	*x = AdminDataGroupsRequest{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1929,7 @@ func (x *AdminDataGroupsRequest) String() string {
 func (*AdminDataGroupsRequest) ProtoMessage() {}
 
 func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1942,7 @@ func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdminDataGroupsRequest) GetHeader() *Header {
@@ -1728,7 +1989,7 @@ type AdminDataGroupsReply struct {
 
 func (x *AdminDataGroupsReply) Reset() {
 	*x = AdminDataGroupsReply{}
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +2001,7 @@ func (x *AdminDataGroupsReply) String() string {
 func (*AdminDataGroupsReply) ProtoMessage() {}
 
 func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +2014,7 @@ func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsReply.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{23}
+	return file_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AdminDataGroupsReply) GetGroups() []*DataSpaceReply {
@@ -1774,7 +2035,7 @@ type AdminDataCheckRequest struct {
 
 func (x *AdminDataCheckRequest) Reset() {
 	*x = AdminDataCheckRequest{}
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +2047,7 @@ func (x *AdminDataCheckRequest) String() string {
 func (*AdminDataCheckRequest) ProtoMessage() {}
 
 func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +2060,7 @@ func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{24}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AdminDataCheckRequest) GetHeader() *Header {
@@ -1835,7 +2096,7 @@ type AdminDataCheckReply struct {
 
 func (x *AdminDataCheckReply) Reset() {
 	*x = AdminDataCheckReply{}
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +2108,7 @@ func (x *AdminDataCheckReply) String() string {
 func (*AdminDataCheckReply) ProtoMessage() {}
 
 func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +2121,7 @@ func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckReply.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{25}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AdminDataCheckReply) GetPart() string {
@@ -2006,13 +2267,30 @@ const file_admin_proto_rawDesc = "" +
 	"\x06labels\x183 \x03(\v2$.dc.v1.AdminTokenRequest.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
 	"\x0fAdminTokenReply\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
-	"\x06worker\x182 \x01(\bR\x06worker\"\x88\x01\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x12\x0e\n" +
+	"\x02id\x18< \x01(\tR\x02id\";\n" +
+	"\x12AdminTokensRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"=\n" +
+	"\x10AdminTokensReply\x12)\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x11.dc.v1.AdminTokenR\x06tokens\"}\n" +
+	"\n" +
+	"AdminToken\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
+	"\x04uses\x18\x03 \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x18\x04 \x01(\bR\x06worker\x12\x14\n" +
+	"\x05maker\x18\x05 \x01(\tR\x05maker\"P\n" +
+	"\x17AdminRevokeTokenRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\"\x17\n" +
+	"\x15AdminRevokeTokenReply\"\x88\x01\n" +
 	"\x11AdminDrainRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -2051,10 +2329,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12.\n" +
-	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\x9d\x06\n" +
+	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xa8\a\n" +
 	"\x05Admin\x12<\n" +
 	"\x06Status\x12\x19.dc.v1.AdminStatusRequest\x1a\x17.dc.v1.AdminStatusReply\x129\n" +
-	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x129\n" +
+	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x12<\n" +
+	"\x06Tokens\x12\x19.dc.v1.AdminTokensRequest\x1a\x17.dc.v1.AdminTokensReply\x12K\n" +
+	"\vRevokeToken\x12\x1e.dc.v1.AdminRevokeTokenRequest\x1a\x1c.dc.v1.AdminRevokeTokenReply\x129\n" +
 	"\x05Drain\x12\x18.dc.v1.AdminDrainRequest\x1a\x16.dc.v1.AdminDrainReply\x12E\n" +
 	"\tMoveGroup\x12\x1c.dc.v1.AdminMoveGroupRequest\x1a\x1a.dc.v1.AdminMoveGroupReply\x128\n" +
 	"\bReplicas\x12\x16.dc.v1.ReplicasRequest\x1a\x14.dc.v1.ReplicasReply\x12N\n" +
@@ -2080,7 +2360,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_admin_proto_goTypes = []any{
 	(*AdminStatusRequest)(nil),       // 0: dc.v1.AdminStatusRequest
 	(*AdminStatusReply)(nil),         // 1: dc.v1.AdminStatusReply
@@ -2097,81 +2377,93 @@ var file_admin_proto_goTypes = []any{
 	(*AdminComparedReplica)(nil),     // 12: dc.v1.AdminComparedReplica
 	(*AdminTokenRequest)(nil),        // 13: dc.v1.AdminTokenRequest
 	(*AdminTokenReply)(nil),          // 14: dc.v1.AdminTokenReply
-	(*AdminDrainRequest)(nil),        // 15: dc.v1.AdminDrainRequest
-	(*AdminDrainReply)(nil),          // 16: dc.v1.AdminDrainReply
-	(*AdminRemoveRequest)(nil),       // 17: dc.v1.AdminRemoveRequest
-	(*AdminRemoveReply)(nil),         // 18: dc.v1.AdminRemoveReply
-	(*AdminMoveGroupRequest)(nil),    // 19: dc.v1.AdminMoveGroupRequest
-	(*AdminMoveGroupReply)(nil),      // 20: dc.v1.AdminMoveGroupReply
-	(*AdminDataStatusRequest)(nil),   // 21: dc.v1.AdminDataStatusRequest
-	(*AdminDataGroupsRequest)(nil),   // 22: dc.v1.AdminDataGroupsRequest
-	(*AdminDataGroupsReply)(nil),     // 23: dc.v1.AdminDataGroupsReply
-	(*AdminDataCheckRequest)(nil),    // 24: dc.v1.AdminDataCheckRequest
-	(*AdminDataCheckReply)(nil),      // 25: dc.v1.AdminDataCheckReply
-	nil,                              // 26: dc.v1.AdminNode.LabelsEntry
-	nil,                              // 27: dc.v1.AdminTokenRequest.LabelsEntry
-	(*Header)(nil),                   // 28: dc.v1.Header
-	(*MetricsAlert)(nil),             // 29: dc.v1.MetricsAlert
-	(*DataSpaceReply)(nil),           // 30: dc.v1.DataSpaceReply
-	(*DataFinding)(nil),              // 31: dc.v1.DataFinding
-	(*DataMoveRequest)(nil),          // 32: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 33: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 34: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 35: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 36: dc.v1.DataPlannerReply
+	(*AdminTokensRequest)(nil),       // 15: dc.v1.AdminTokensRequest
+	(*AdminTokensReply)(nil),         // 16: dc.v1.AdminTokensReply
+	(*AdminToken)(nil),               // 17: dc.v1.AdminToken
+	(*AdminRevokeTokenRequest)(nil),  // 18: dc.v1.AdminRevokeTokenRequest
+	(*AdminRevokeTokenReply)(nil),    // 19: dc.v1.AdminRevokeTokenReply
+	(*AdminDrainRequest)(nil),        // 20: dc.v1.AdminDrainRequest
+	(*AdminDrainReply)(nil),          // 21: dc.v1.AdminDrainReply
+	(*AdminRemoveRequest)(nil),       // 22: dc.v1.AdminRemoveRequest
+	(*AdminRemoveReply)(nil),         // 23: dc.v1.AdminRemoveReply
+	(*AdminMoveGroupRequest)(nil),    // 24: dc.v1.AdminMoveGroupRequest
+	(*AdminMoveGroupReply)(nil),      // 25: dc.v1.AdminMoveGroupReply
+	(*AdminDataStatusRequest)(nil),   // 26: dc.v1.AdminDataStatusRequest
+	(*AdminDataGroupsRequest)(nil),   // 27: dc.v1.AdminDataGroupsRequest
+	(*AdminDataGroupsReply)(nil),     // 28: dc.v1.AdminDataGroupsReply
+	(*AdminDataCheckRequest)(nil),    // 29: dc.v1.AdminDataCheckRequest
+	(*AdminDataCheckReply)(nil),      // 30: dc.v1.AdminDataCheckReply
+	nil,                              // 31: dc.v1.AdminNode.LabelsEntry
+	nil,                              // 32: dc.v1.AdminTokenRequest.LabelsEntry
+	(*Header)(nil),                   // 33: dc.v1.Header
+	(*MetricsAlert)(nil),             // 34: dc.v1.MetricsAlert
+	(*DataSpaceReply)(nil),           // 35: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 36: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 37: dc.v1.DataMoveRequest
+	(*DataPlannerRequest)(nil),       // 38: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 39: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 40: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 41: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
-	28, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
+	33, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
 	6,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
 	7,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
 	5,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
-	29, // 4: dc.v1.AdminStatusReply.alerts:type_name -> dc.v1.MetricsAlert
+	34, // 4: dc.v1.AdminStatusReply.alerts:type_name -> dc.v1.MetricsAlert
 	2,  // 5: dc.v1.AdminStatusReply.tolerance:type_name -> dc.v1.Tolerance
-	28, // 6: dc.v1.ReplicasRequest.header:type_name -> dc.v1.Header
-	26, // 7: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
+	33, // 6: dc.v1.ReplicasRequest.header:type_name -> dc.v1.Header
+	31, // 7: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
 	8,  // 8: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
 	9,  // 9: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	28, // 10: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	33, // 10: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
 	12, // 11: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	28, // 12: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	27, // 13: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
-	28, // 14: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	28, // 15: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	28, // 16: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	28, // 17: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	28, // 18: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
-	30, // 19: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
-	28, // 20: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	31, // 21: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 22: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	13, // 23: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	15, // 24: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	19, // 25: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	3,  // 26: dc.v1.Admin.Replicas:input_type -> dc.v1.ReplicasRequest
-	10, // 27: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	17, // 28: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	21, // 29: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	24, // 30: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	22, // 31: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
-	32, // 32: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	33, // 33: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 34: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	14, // 35: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	16, // 36: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	20, // 37: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	4,  // 38: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
-	11, // 39: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	18, // 40: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	34, // 41: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	25, // 42: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	23, // 43: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	35, // 44: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	36, // 45: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	34, // [34:46] is the sub-list for method output_type
-	22, // [22:34] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	33, // 12: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	32, // 13: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
+	33, // 14: dc.v1.AdminTokensRequest.header:type_name -> dc.v1.Header
+	17, // 15: dc.v1.AdminTokensReply.tokens:type_name -> dc.v1.AdminToken
+	33, // 16: dc.v1.AdminRevokeTokenRequest.header:type_name -> dc.v1.Header
+	33, // 17: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	33, // 18: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	33, // 19: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	33, // 20: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	33, // 21: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	35, // 22: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	33, // 23: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	36, // 24: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 25: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	13, // 26: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	15, // 27: dc.v1.Admin.Tokens:input_type -> dc.v1.AdminTokensRequest
+	18, // 28: dc.v1.Admin.RevokeToken:input_type -> dc.v1.AdminRevokeTokenRequest
+	20, // 29: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	24, // 30: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	3,  // 31: dc.v1.Admin.Replicas:input_type -> dc.v1.ReplicasRequest
+	10, // 32: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	22, // 33: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	26, // 34: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	29, // 35: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	27, // 36: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	37, // 37: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	38, // 38: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 39: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	14, // 40: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	16, // 41: dc.v1.Admin.Tokens:output_type -> dc.v1.AdminTokensReply
+	19, // 42: dc.v1.Admin.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
+	21, // 43: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	25, // 44: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	4,  // 45: dc.v1.Admin.Replicas:output_type -> dc.v1.ReplicasReply
+	11, // 46: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	23, // 47: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	39, // 48: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	30, // 49: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	28, // 50: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	40, // 51: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	41, // 52: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	39, // [39:53] is the sub-list for method output_type
+	25, // [25:39] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -2189,7 +2481,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Admin_Status_FullMethodName       = "/dc.v1.Admin/Status"
 	Admin_Token_FullMethodName        = "/dc.v1.Admin/Token"
+	Admin_Tokens_FullMethodName       = "/dc.v1.Admin/Tokens"
+	Admin_RevokeToken_FullMethodName  = "/dc.v1.Admin/RevokeToken"
 	Admin_Drain_FullMethodName        = "/dc.v1.Admin/Drain"
 	Admin_MoveGroup_FullMethodName    = "/dc.v1.Admin/MoveGroup"
 	Admin_Replicas_FullMethodName     = "/dc.v1.Admin/Replicas"
@@ -43,6 +45,9 @@ type AdminClient interface {
 	Status(ctx context.Context, in *AdminStatusRequest, opts ...grpc.CallOption) (*AdminStatusReply, error)
 	// Token makes a join token.
 	Token(ctx context.Context, in *AdminTokenRequest, opts ...grpc.CallOption) (*AdminTokenReply, error)
+	// Tokens lists the join tokens that are still valid, and RevokeToken ends one.
+	Tokens(ctx context.Context, in *AdminTokensRequest, opts ...grpc.CallOption) (*AdminTokensReply, error)
+	RevokeToken(ctx context.Context, in *AdminRevokeTokenRequest, opts ...grpc.CallOption) (*AdminRevokeTokenReply, error)
 	// Drain sets or clears a node's drain mark.
 	Drain(ctx context.Context, in *AdminDrainRequest, opts ...grpc.CallOption) (*AdminDrainReply, error)
 	// MoveGroup moves one replica of a group or its leadership.
@@ -87,6 +92,26 @@ func (c *adminClient) Token(ctx context.Context, in *AdminTokenRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AdminTokenReply)
 	err := c.cc.Invoke(ctx, Admin_Token_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Tokens(ctx context.Context, in *AdminTokensRequest, opts ...grpc.CallOption) (*AdminTokensReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdminTokensReply)
+	err := c.cc.Invoke(ctx, Admin_Tokens_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RevokeToken(ctx context.Context, in *AdminRevokeTokenRequest, opts ...grpc.CallOption) (*AdminRevokeTokenReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdminRevokeTokenReply)
+	err := c.cc.Invoke(ctx, Admin_RevokeToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -210,6 +235,9 @@ type AdminServer interface {
 	Status(context.Context, *AdminStatusRequest) (*AdminStatusReply, error)
 	// Token makes a join token.
 	Token(context.Context, *AdminTokenRequest) (*AdminTokenReply, error)
+	// Tokens lists the join tokens that are still valid, and RevokeToken ends one.
+	Tokens(context.Context, *AdminTokensRequest) (*AdminTokensReply, error)
+	RevokeToken(context.Context, *AdminRevokeTokenRequest) (*AdminRevokeTokenReply, error)
 	// Drain sets or clears a node's drain mark.
 	Drain(context.Context, *AdminDrainRequest) (*AdminDrainReply, error)
 	// MoveGroup moves one replica of a group or its leadership.
@@ -245,6 +273,12 @@ func (UnimplementedAdminServer) Status(context.Context, *AdminStatusRequest) (*A
 }
 func (UnimplementedAdminServer) Token(context.Context, *AdminTokenRequest) (*AdminTokenReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Token not implemented")
+}
+func (UnimplementedAdminServer) Tokens(context.Context, *AdminTokensRequest) (*AdminTokensReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tokens not implemented")
+}
+func (UnimplementedAdminServer) RevokeToken(context.Context, *AdminRevokeTokenRequest) (*AdminRevokeTokenReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevokeToken not implemented")
 }
 func (UnimplementedAdminServer) Drain(context.Context, *AdminDrainRequest) (*AdminDrainReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drain not implemented")
@@ -329,6 +363,42 @@ func _Admin_Token_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Token(ctx, req.(*AdminTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Tokens_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdminTokensRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Tokens(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Tokens_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Tokens(ctx, req.(*AdminTokensRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RevokeToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdminRevokeTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RevokeToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RevokeToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RevokeToken(ctx, req.(*AdminRevokeTokenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -520,6 +590,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Token",
 			Handler:    _Admin_Token_Handler,
+		},
+		{
+			MethodName: "Tokens",
+			Handler:    _Admin_Tokens_Handler,
+		},
+		{
+			MethodName: "RevokeToken",
+			Handler:    _Admin_RevokeToken_Handler,
 		},
 		{
 			MethodName: "Drain",

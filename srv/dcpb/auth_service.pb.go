@@ -919,6 +919,7 @@ type AuthChangeRequest struct {
 	Make          bool                   `protobuf:"varint,5,opt,name=make,proto3" json:"make,omitempty"`
 	Remove        bool                   `protobuf:"varint,6,opt,name=remove,proto3" json:"remove,omitempty"`
 	DryRun        bool                   `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only validate
+	Force         bool                   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`                 // remove a user even if jobs are killed by that
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -998,6 +999,13 @@ func (x *AuthChangeRequest) GetRemove() bool {
 func (x *AuthChangeRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *AuthChangeRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -2159,7 +2167,7 @@ const file_auth_service_proto_rawDesc = "" +
 	"\rAuthReadReply\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\fR\x04text\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\rR\x03uid\"\xbf\x01\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\"\xd5\x01\n" +
 	"\x11AuthChangeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x12\n" +
@@ -2167,7 +2175,8 @@ const file_auth_service_proto_rawDesc = "" +
 	"\x06append\x18\x04 \x01(\bR\x06append\x12\x12\n" +
 	"\x04make\x18\x05 \x01(\bR\x04make\x12\x16\n" +
 	"\x06remove\x18\x06 \x01(\bR\x06remove\x12\x17\n" +
-	"\adry_run\x18\a \x01(\bR\x06dryRun\"\x7f\n" +
+	"\adry_run\x18\a \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\b \x01(\bR\x05force\"\x7f\n" +
 	"\x14AuthPutSecretRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +

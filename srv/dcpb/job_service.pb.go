@@ -372,6 +372,170 @@ func (x *JobsControlRequest) GetControl() *work.Control {
 	return nil
 }
 
+type JobsChownRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsChownRequest) Reset() {
+	*x = JobsChownRequest{}
+	mi := &file_job_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsChownRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsChownRequest) ProtoMessage() {}
+
+func (x *JobsChownRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsChownRequest.ProtoReflect.Descriptor instead.
+func (*JobsChownRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *JobsChownRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsChownRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *JobsChownRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+type JobsDependentsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsDependentsRequest) Reset() {
+	*x = JobsDependentsRequest{}
+	mi := &file_job_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsDependentsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsDependentsRequest) ProtoMessage() {}
+
+func (x *JobsDependentsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsDependentsRequest.ProtoReflect.Descriptor instead.
+func (*JobsDependentsRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *JobsDependentsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsDependentsRequest) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+type JobsDependents struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"` // the first, in order
+	More          uint32                 `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsDependents) Reset() {
+	*x = JobsDependents{}
+	mi := &file_job_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsDependents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsDependents) ProtoMessage() {}
+
+func (x *JobsDependents) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsDependents.ProtoReflect.Descriptor instead.
+func (*JobsDependents) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *JobsDependents) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *JobsDependents) GetMore() uint32 {
+	if x != nil {
+		return x.More
+	}
+	return 0
+}
+
 type JobsConfigureRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -382,7 +546,7 @@ type JobsConfigureRequest struct {
 
 func (x *JobsConfigureRequest) Reset() {
 	*x = JobsConfigureRequest{}
-	mi := &file_job_service_proto_msgTypes[7]
+	mi := &file_job_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +558,7 @@ func (x *JobsConfigureRequest) String() string {
 func (*JobsConfigureRequest) ProtoMessage() {}
 
 func (x *JobsConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[7]
+	mi := &file_job_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +571,7 @@ func (x *JobsConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsConfigureRequest.ProtoReflect.Descriptor instead.
 func (*JobsConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{7}
+	return file_job_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JobsConfigureRequest) GetHeader() *Header {
@@ -438,7 +602,7 @@ type JobsQuery struct {
 
 func (x *JobsQuery) Reset() {
 	*x = JobsQuery{}
-	mi := &file_job_service_proto_msgTypes[8]
+	mi := &file_job_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -450,7 +614,7 @@ func (x *JobsQuery) String() string {
 func (*JobsQuery) ProtoMessage() {}
 
 func (x *JobsQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[8]
+	mi := &file_job_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -463,7 +627,7 @@ func (x *JobsQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsQuery.ProtoReflect.Descriptor instead.
 func (*JobsQuery) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{8}
+	return file_job_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JobsQuery) GetHeader() *Header {
@@ -510,7 +674,7 @@ type JobsList struct {
 
 func (x *JobsList) Reset() {
 	*x = JobsList{}
-	mi := &file_job_service_proto_msgTypes[9]
+	mi := &file_job_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +686,7 @@ func (x *JobsList) String() string {
 func (*JobsList) ProtoMessage() {}
 
 func (x *JobsList) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[9]
+	mi := &file_job_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +699,7 @@ func (x *JobsList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsList.ProtoReflect.Descriptor instead.
 func (*JobsList) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{9}
+	return file_job_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JobsList) GetJobs() []*work.Job {
@@ -554,7 +718,7 @@ type JobsVersions struct {
 
 func (x *JobsVersions) Reset() {
 	*x = JobsVersions{}
-	mi := &file_job_service_proto_msgTypes[10]
+	mi := &file_job_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +730,7 @@ func (x *JobsVersions) String() string {
 func (*JobsVersions) ProtoMessage() {}
 
 func (x *JobsVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[10]
+	mi := &file_job_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +743,7 @@ func (x *JobsVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsVersions.ProtoReflect.Descriptor instead.
 func (*JobsVersions) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{10}
+	return file_job_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JobsVersions) GetVersions() []*work.Version {
@@ -599,7 +763,7 @@ type JobsTasks struct {
 
 func (x *JobsTasks) Reset() {
 	*x = JobsTasks{}
-	mi := &file_job_service_proto_msgTypes[11]
+	mi := &file_job_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +775,7 @@ func (x *JobsTasks) String() string {
 func (*JobsTasks) ProtoMessage() {}
 
 func (x *JobsTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[11]
+	mi := &file_job_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,7 +788,7 @@ func (x *JobsTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsTasks.ProtoReflect.Descriptor instead.
 func (*JobsTasks) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{11}
+	return file_job_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *JobsTasks) GetTasks() []*work.Task {
@@ -651,7 +815,7 @@ type JobsEvents struct {
 
 func (x *JobsEvents) Reset() {
 	*x = JobsEvents{}
-	mi := &file_job_service_proto_msgTypes[12]
+	mi := &file_job_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +827,7 @@ func (x *JobsEvents) String() string {
 func (*JobsEvents) ProtoMessage() {}
 
 func (x *JobsEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[12]
+	mi := &file_job_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +840,7 @@ func (x *JobsEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEvents.ProtoReflect.Descriptor instead.
 func (*JobsEvents) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{12}
+	return file_job_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JobsEvents) GetEvents() []*work.Events {
@@ -702,7 +866,7 @@ type JobsEndpoints struct {
 
 func (x *JobsEndpoints) Reset() {
 	*x = JobsEndpoints{}
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +878,7 @@ func (x *JobsEndpoints) String() string {
 func (*JobsEndpoints) ProtoMessage() {}
 
 func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +891,7 @@ func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEndpoints.ProtoReflect.Descriptor instead.
 func (*JobsEndpoints) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{13}
+	return file_job_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JobsEndpoints) GetEndpoints() []*work.Endpoint {
@@ -746,7 +910,7 @@ type JobsLoads struct {
 
 func (x *JobsLoads) Reset() {
 	*x = JobsLoads{}
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +922,7 @@ func (x *JobsLoads) String() string {
 func (*JobsLoads) ProtoMessage() {}
 
 func (x *JobsLoads) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +935,7 @@ func (x *JobsLoads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsLoads.ProtoReflect.Descriptor instead.
 func (*JobsLoads) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{14}
+	return file_job_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JobsLoads) GetLoads() []*work.Load {
@@ -791,7 +955,7 @@ type JobsRegisterRequest struct {
 
 func (x *JobsRegisterRequest) Reset() {
 	*x = JobsRegisterRequest{}
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +967,7 @@ func (x *JobsRegisterRequest) String() string {
 func (*JobsRegisterRequest) ProtoMessage() {}
 
 func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +980,7 @@ func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterRequest.ProtoReflect.Descriptor instead.
 func (*JobsRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{15}
+	return file_job_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JobsRegisterRequest) GetHeader() *Header {
@@ -842,7 +1006,7 @@ type JobsRegisterReply struct {
 
 func (x *JobsRegisterReply) Reset() {
 	*x = JobsRegisterReply{}
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +1018,7 @@ func (x *JobsRegisterReply) String() string {
 func (*JobsRegisterReply) ProtoMessage() {}
 
 func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +1031,7 @@ func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterReply.ProtoReflect.Descriptor instead.
 func (*JobsRegisterReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{16}
+	return file_job_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *JobsRegisterReply) GetEpoch() uint64 {
@@ -887,7 +1051,7 @@ type JobsSyncRequest struct {
 
 func (x *JobsSyncRequest) Reset() {
 	*x = JobsSyncRequest{}
-	mi := &file_job_service_proto_msgTypes[17]
+	mi := &file_job_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +1063,7 @@ func (x *JobsSyncRequest) String() string {
 func (*JobsSyncRequest) ProtoMessage() {}
 
 func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[17]
+	mi := &file_job_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +1076,7 @@ func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsSyncRequest.ProtoReflect.Descriptor instead.
 func (*JobsSyncRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{17}
+	return file_job_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *JobsSyncRequest) GetHeader() *Header {
@@ -939,7 +1103,7 @@ type JobsReportRequest struct {
 
 func (x *JobsReportRequest) Reset() {
 	*x = JobsReportRequest{}
-	mi := &file_job_service_proto_msgTypes[18]
+	mi := &file_job_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +1115,7 @@ func (x *JobsReportRequest) String() string {
 func (*JobsReportRequest) ProtoMessage() {}
 
 func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[18]
+	mi := &file_job_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1128,7 @@ func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsReportRequest.ProtoReflect.Descriptor instead.
 func (*JobsReportRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{18}
+	return file_job_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *JobsReportRequest) GetHeader() *Header {
@@ -991,7 +1155,7 @@ type AttemptsLookRequest struct {
 
 func (x *AttemptsLookRequest) Reset() {
 	*x = AttemptsLookRequest{}
-	mi := &file_job_service_proto_msgTypes[19]
+	mi := &file_job_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1167,7 @@ func (x *AttemptsLookRequest) String() string {
 func (*AttemptsLookRequest) ProtoMessage() {}
 
 func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[19]
+	mi := &file_job_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1180,7 @@ func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsLookRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsLookRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{19}
+	return file_job_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AttemptsLookRequest) GetHeader() *Header {
@@ -1043,7 +1207,7 @@ type AttemptsExecRequest struct {
 
 func (x *AttemptsExecRequest) Reset() {
 	*x = AttemptsExecRequest{}
-	mi := &file_job_service_proto_msgTypes[20]
+	mi := &file_job_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1219,7 @@ func (x *AttemptsExecRequest) String() string {
 func (*AttemptsExecRequest) ProtoMessage() {}
 
 func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[20]
+	mi := &file_job_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1232,7 @@ func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsExecRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsExecRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{20}
+	return file_job_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AttemptsExecRequest) GetHeader() *Header {
@@ -1095,7 +1259,7 @@ type JobsPlacedRequest struct {
 
 func (x *JobsPlacedRequest) Reset() {
 	*x = JobsPlacedRequest{}
-	mi := &file_job_service_proto_msgTypes[21]
+	mi := &file_job_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1271,7 @@ func (x *JobsPlacedRequest) String() string {
 func (*JobsPlacedRequest) ProtoMessage() {}
 
 func (x *JobsPlacedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[21]
+	mi := &file_job_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1284,7 @@ func (x *JobsPlacedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsPlacedRequest.ProtoReflect.Descriptor instead.
 func (*JobsPlacedRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{21}
+	return file_job_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *JobsPlacedRequest) GetHeader() *Header {
@@ -1146,7 +1310,7 @@ type JobsPlaced struct {
 
 func (x *JobsPlaced) Reset() {
 	*x = JobsPlaced{}
-	mi := &file_job_service_proto_msgTypes[22]
+	mi := &file_job_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1322,7 @@ func (x *JobsPlaced) String() string {
 func (*JobsPlaced) ProtoMessage() {}
 
 func (x *JobsPlaced) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[22]
+	mi := &file_job_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1335,7 @@ func (x *JobsPlaced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsPlaced.ProtoReflect.Descriptor instead.
 func (*JobsPlaced) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{22}
+	return file_job_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *JobsPlaced) GetPlaced() []*work.Placed {
@@ -1196,7 +1360,7 @@ type JobsOpenVolumesRequest struct {
 
 func (x *JobsOpenVolumesRequest) Reset() {
 	*x = JobsOpenVolumesRequest{}
-	mi := &file_job_service_proto_msgTypes[23]
+	mi := &file_job_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1208,7 +1372,7 @@ func (x *JobsOpenVolumesRequest) String() string {
 func (*JobsOpenVolumesRequest) ProtoMessage() {}
 
 func (x *JobsOpenVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[23]
+	mi := &file_job_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1221,7 +1385,7 @@ func (x *JobsOpenVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsOpenVolumesRequest.ProtoReflect.Descriptor instead.
 func (*JobsOpenVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{23}
+	return file_job_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *JobsOpenVolumesRequest) GetHeader() *Header {
@@ -1283,7 +1447,7 @@ type JobsVolumes struct {
 
 func (x *JobsVolumes) Reset() {
 	*x = JobsVolumes{}
-	mi := &file_job_service_proto_msgTypes[24]
+	mi := &file_job_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1459,7 @@ func (x *JobsVolumes) String() string {
 func (*JobsVolumes) ProtoMessage() {}
 
 func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[24]
+	mi := &file_job_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1472,7 @@ func (x *JobsVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsVolumes.ProtoReflect.Descriptor instead.
 func (*JobsVolumes) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{24}
+	return file_job_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *JobsVolumes) GetVolumes() []*work.Volume {
@@ -1335,7 +1499,7 @@ type JobsRemoveVolumeRequest struct {
 
 func (x *JobsRemoveVolumeRequest) Reset() {
 	*x = JobsRemoveVolumeRequest{}
-	mi := &file_job_service_proto_msgTypes[25]
+	mi := &file_job_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1511,7 @@ func (x *JobsRemoveVolumeRequest) String() string {
 func (*JobsRemoveVolumeRequest) ProtoMessage() {}
 
 func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[25]
+	mi := &file_job_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1524,7 @@ func (x *JobsRemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*JobsRemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{25}
+	return file_job_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *JobsRemoveVolumeRequest) GetHeader() *Header {
@@ -1388,7 +1552,7 @@ type JobsImagesRequest struct {
 
 func (x *JobsImagesRequest) Reset() {
 	*x = JobsImagesRequest{}
-	mi := &file_job_service_proto_msgTypes[26]
+	mi := &file_job_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1564,7 @@ func (x *JobsImagesRequest) String() string {
 func (*JobsImagesRequest) ProtoMessage() {}
 
 func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[26]
+	mi := &file_job_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1577,7 @@ func (x *JobsImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImagesRequest.ProtoReflect.Descriptor instead.
 func (*JobsImagesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{26}
+	return file_job_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *JobsImagesRequest) GetHeader() *Header {
@@ -1449,7 +1613,7 @@ type JobsImages struct {
 
 func (x *JobsImages) Reset() {
 	*x = JobsImages{}
-	mi := &file_job_service_proto_msgTypes[27]
+	mi := &file_job_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1625,7 @@ func (x *JobsImages) String() string {
 func (*JobsImages) ProtoMessage() {}
 
 func (x *JobsImages) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[27]
+	mi := &file_job_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1638,7 @@ func (x *JobsImages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages.ProtoReflect.Descriptor instead.
 func (*JobsImages) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{27}
+	return file_job_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *JobsImages) GetStore() string {
@@ -1523,7 +1687,7 @@ type JobsBatchesRequest struct {
 
 func (x *JobsBatchesRequest) Reset() {
 	*x = JobsBatchesRequest{}
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1699,7 @@ func (x *JobsBatchesRequest) String() string {
 func (*JobsBatchesRequest) ProtoMessage() {}
 
 func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[28]
+	mi := &file_job_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1712,7 @@ func (x *JobsBatchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{28}
+	return file_job_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *JobsBatchesRequest) GetHeader() *Header {
@@ -1618,7 +1782,7 @@ type JobsBatches struct {
 
 func (x *JobsBatches) Reset() {
 	*x = JobsBatches{}
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1794,7 @@ func (x *JobsBatches) String() string {
 func (*JobsBatches) ProtoMessage() {}
 
 func (x *JobsBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[29]
+	mi := &file_job_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1807,7 @@ func (x *JobsBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches.ProtoReflect.Descriptor instead.
 func (*JobsBatches) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{29}
+	return file_job_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *JobsBatches) GetBatches() []*JobsBatches_Batch {
@@ -1677,7 +1841,7 @@ type JobsImages_Use struct {
 
 func (x *JobsImages_Use) Reset() {
 	*x = JobsImages_Use{}
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1689,7 +1853,7 @@ func (x *JobsImages_Use) String() string {
 func (*JobsImages_Use) ProtoMessage() {}
 
 func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[32]
+	mi := &file_job_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1702,7 +1866,7 @@ func (x *JobsImages_Use) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsImages_Use.ProtoReflect.Descriptor instead.
 func (*JobsImages_Use) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{27, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *JobsImages_Use) GetJob() string {
@@ -1730,7 +1894,7 @@ type JobsBatchesRequest_Position struct {
 
 func (x *JobsBatchesRequest_Position) Reset() {
 	*x = JobsBatchesRequest_Position{}
-	mi := &file_job_service_proto_msgTypes[33]
+	mi := &file_job_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1906,7 @@ func (x *JobsBatchesRequest_Position) String() string {
 func (*JobsBatchesRequest_Position) ProtoMessage() {}
 
 func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[33]
+	mi := &file_job_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1919,7 @@ func (x *JobsBatchesRequest_Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatchesRequest_Position.ProtoReflect.Descriptor instead.
 func (*JobsBatchesRequest_Position) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{28, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *JobsBatchesRequest_Position) GetEndedMs() int64 {
@@ -1786,7 +1950,7 @@ type JobsBatches_Batch struct {
 
 func (x *JobsBatches_Batch) Reset() {
 	*x = JobsBatches_Batch{}
-	mi := &file_job_service_proto_msgTypes[34]
+	mi := &file_job_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1798,7 +1962,7 @@ func (x *JobsBatches_Batch) String() string {
 func (*JobsBatches_Batch) ProtoMessage() {}
 
 func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[34]
+	mi := &file_job_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1811,7 +1975,7 @@ func (x *JobsBatches_Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsBatches_Batch.ProtoReflect.Descriptor instead.
 func (*JobsBatches_Batch) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{29, 0}
+	return file_job_service_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *JobsBatches_Batch) GetJob() *work.Job {
@@ -1880,7 +2044,17 @@ const file_job_service_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"j\n" +
 	"\x12JobsControlRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12-\n" +
-	"\acontrol\x18\x02 \x01(\v2\x13.dc.work.v1.ControlR\acontrol\"k\n" +
+	"\acontrol\x18\x02 \x01(\v2\x13.dc.work.v1.ControlR\acontrol\"_\n" +
+	"\x10JobsChownRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"P\n" +
+	"\x15JobsDependentsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\":\n" +
+	"\x0eJobsDependents\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\rR\x04more\"k\n" +
 	"\x14JobsConfigureRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12,\n" +
 	"\x06change\x18\x02 \x01(\v2\x14.dc.work.v1.SettingsR\x06change\"\x82\x01\n" +
@@ -1990,7 +2164,8 @@ const file_job_service_proto_rawDesc = "" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xe7\t\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xdd\n" +
+	"\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -2015,7 +2190,10 @@ const file_job_service_proto_rawDesc = "" +
 	"\aVolumes\x12\x10.dc.v1.JobsQuery\x1a\x12.dc.v1.JobsVolumes\x12?\n" +
 	"\fRemoveVolume\x12\x1e.dc.v1.JobsRemoveVolumeRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
 	"\x06Images\x12\x18.dc.v1.JobsImagesRequest\x1a\x11.dc.v1.JobsImages\x128\n" +
-	"\aBatches\x12\x19.dc.v1.JobsBatchesRequest\x1a\x12.dc.v1.JobsBatches2\x7f\n" +
+	"\aBatches\x12\x19.dc.v1.JobsBatchesRequest\x1a\x12.dc.v1.JobsBatches\x121\n" +
+	"\x05Chown\x12\x17.dc.v1.JobsChownRequest\x1a\x0f.dc.v1.JobsText\x12A\n" +
+	"\n" +
+	"Dependents\x12\x1c.dc.v1.JobsDependentsRequest\x1a\x15.dc.v1.JobsDependents2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -2035,7 +2213,7 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_job_service_proto_goTypes = []any{
 	(*LeasesBeginRequest)(nil),          // 0: dc.v1.LeasesBeginRequest
 	(*LeasesBeginReply)(nil),            // 1: dc.v1.LeasesBeginReply
@@ -2044,165 +2222,174 @@ var file_job_service_proto_goTypes = []any{
 	(*JobsText)(nil),                    // 4: dc.v1.JobsText
 	(*JobsSubmitRequest)(nil),           // 5: dc.v1.JobsSubmitRequest
 	(*JobsControlRequest)(nil),          // 6: dc.v1.JobsControlRequest
-	(*JobsConfigureRequest)(nil),        // 7: dc.v1.JobsConfigureRequest
-	(*JobsQuery)(nil),                   // 8: dc.v1.JobsQuery
-	(*JobsList)(nil),                    // 9: dc.v1.JobsList
-	(*JobsVersions)(nil),                // 10: dc.v1.JobsVersions
-	(*JobsTasks)(nil),                   // 11: dc.v1.JobsTasks
-	(*JobsEvents)(nil),                  // 12: dc.v1.JobsEvents
-	(*JobsEndpoints)(nil),               // 13: dc.v1.JobsEndpoints
-	(*JobsLoads)(nil),                   // 14: dc.v1.JobsLoads
-	(*JobsRegisterRequest)(nil),         // 15: dc.v1.JobsRegisterRequest
-	(*JobsRegisterReply)(nil),           // 16: dc.v1.JobsRegisterReply
-	(*JobsSyncRequest)(nil),             // 17: dc.v1.JobsSyncRequest
-	(*JobsReportRequest)(nil),           // 18: dc.v1.JobsReportRequest
-	(*AttemptsLookRequest)(nil),         // 19: dc.v1.AttemptsLookRequest
-	(*AttemptsExecRequest)(nil),         // 20: dc.v1.AttemptsExecRequest
-	(*JobsPlacedRequest)(nil),           // 21: dc.v1.JobsPlacedRequest
-	(*JobsPlaced)(nil),                  // 22: dc.v1.JobsPlaced
-	(*JobsOpenVolumesRequest)(nil),      // 23: dc.v1.JobsOpenVolumesRequest
-	(*JobsVolumes)(nil),                 // 24: dc.v1.JobsVolumes
-	(*JobsRemoveVolumeRequest)(nil),     // 25: dc.v1.JobsRemoveVolumeRequest
-	(*JobsImagesRequest)(nil),           // 26: dc.v1.JobsImagesRequest
-	(*JobsImages)(nil),                  // 27: dc.v1.JobsImages
-	(*JobsBatchesRequest)(nil),          // 28: dc.v1.JobsBatchesRequest
-	(*JobsBatches)(nil),                 // 29: dc.v1.JobsBatches
-	nil,                                 // 30: dc.v1.JobsTasks.NodesEntry
-	nil,                                 // 31: dc.v1.JobsEvents.NodesEntry
-	(*JobsImages_Use)(nil),              // 32: dc.v1.JobsImages.Use
-	(*JobsBatchesRequest_Position)(nil), // 33: dc.v1.JobsBatchesRequest.Position
-	(*JobsBatches_Batch)(nil),           // 34: dc.v1.JobsBatches.Batch
-	nil,                                 // 35: dc.v1.JobsBatches.NodesEntry
-	(*Header)(nil),                      // 36: dc.v1.Header
-	(*work.Attempt)(nil),                // 37: dc.work.v1.Attempt
-	(*work.Control)(nil),                // 38: dc.work.v1.Control
-	(*work.Settings)(nil),               // 39: dc.work.v1.Settings
-	(*work.Job)(nil),                    // 40: dc.work.v1.Job
-	(*work.Version)(nil),                // 41: dc.work.v1.Version
-	(*work.Task)(nil),                   // 42: dc.work.v1.Task
-	(*work.Events)(nil),                 // 43: dc.work.v1.Events
-	(*work.Endpoint)(nil),               // 44: dc.work.v1.Endpoint
-	(*work.Load)(nil),                   // 45: dc.work.v1.Load
-	(*work.Node)(nil),                   // 46: dc.work.v1.Node
-	(*work.Heartbeat)(nil),              // 47: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),                // 48: dc.work.v1.Outcome
-	(*work.Look)(nil),                   // 49: dc.work.v1.Look
-	(*work.Exec)(nil),                   // 50: dc.work.v1.Exec
-	(*work.Placed)(nil),                 // 51: dc.work.v1.Placed
-	(*work.Owner)(nil),                  // 52: dc.work.v1.Owner
-	(*work.Volume)(nil),                 // 53: dc.work.v1.Volume
-	(*work.LocalVolume)(nil),            // 54: dc.work.v1.LocalVolume
-	(*work.Sbatch)(nil),                 // 55: dc.work.v1.Sbatch
-	(*work.Orders)(nil),                 // 56: dc.work.v1.Orders
-	(*work.Sight)(nil),                  // 57: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),             // 58: dc.work.v1.ExecOutput
+	(*JobsChownRequest)(nil),            // 7: dc.v1.JobsChownRequest
+	(*JobsDependentsRequest)(nil),       // 8: dc.v1.JobsDependentsRequest
+	(*JobsDependents)(nil),              // 9: dc.v1.JobsDependents
+	(*JobsConfigureRequest)(nil),        // 10: dc.v1.JobsConfigureRequest
+	(*JobsQuery)(nil),                   // 11: dc.v1.JobsQuery
+	(*JobsList)(nil),                    // 12: dc.v1.JobsList
+	(*JobsVersions)(nil),                // 13: dc.v1.JobsVersions
+	(*JobsTasks)(nil),                   // 14: dc.v1.JobsTasks
+	(*JobsEvents)(nil),                  // 15: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),               // 16: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),                   // 17: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),         // 18: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),           // 19: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),             // 20: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),           // 21: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),         // 22: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),         // 23: dc.v1.AttemptsExecRequest
+	(*JobsPlacedRequest)(nil),           // 24: dc.v1.JobsPlacedRequest
+	(*JobsPlaced)(nil),                  // 25: dc.v1.JobsPlaced
+	(*JobsOpenVolumesRequest)(nil),      // 26: dc.v1.JobsOpenVolumesRequest
+	(*JobsVolumes)(nil),                 // 27: dc.v1.JobsVolumes
+	(*JobsRemoveVolumeRequest)(nil),     // 28: dc.v1.JobsRemoveVolumeRequest
+	(*JobsImagesRequest)(nil),           // 29: dc.v1.JobsImagesRequest
+	(*JobsImages)(nil),                  // 30: dc.v1.JobsImages
+	(*JobsBatchesRequest)(nil),          // 31: dc.v1.JobsBatchesRequest
+	(*JobsBatches)(nil),                 // 32: dc.v1.JobsBatches
+	nil,                                 // 33: dc.v1.JobsTasks.NodesEntry
+	nil,                                 // 34: dc.v1.JobsEvents.NodesEntry
+	(*JobsImages_Use)(nil),              // 35: dc.v1.JobsImages.Use
+	(*JobsBatchesRequest_Position)(nil), // 36: dc.v1.JobsBatchesRequest.Position
+	(*JobsBatches_Batch)(nil),           // 37: dc.v1.JobsBatches.Batch
+	nil,                                 // 38: dc.v1.JobsBatches.NodesEntry
+	(*Header)(nil),                      // 39: dc.v1.Header
+	(*work.Attempt)(nil),                // 40: dc.work.v1.Attempt
+	(*work.Control)(nil),                // 41: dc.work.v1.Control
+	(*work.Settings)(nil),               // 42: dc.work.v1.Settings
+	(*work.Job)(nil),                    // 43: dc.work.v1.Job
+	(*work.Version)(nil),                // 44: dc.work.v1.Version
+	(*work.Task)(nil),                   // 45: dc.work.v1.Task
+	(*work.Events)(nil),                 // 46: dc.work.v1.Events
+	(*work.Endpoint)(nil),               // 47: dc.work.v1.Endpoint
+	(*work.Load)(nil),                   // 48: dc.work.v1.Load
+	(*work.Node)(nil),                   // 49: dc.work.v1.Node
+	(*work.Heartbeat)(nil),              // 50: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),                // 51: dc.work.v1.Outcome
+	(*work.Look)(nil),                   // 52: dc.work.v1.Look
+	(*work.Exec)(nil),                   // 53: dc.work.v1.Exec
+	(*work.Placed)(nil),                 // 54: dc.work.v1.Placed
+	(*work.Owner)(nil),                  // 55: dc.work.v1.Owner
+	(*work.Volume)(nil),                 // 56: dc.work.v1.Volume
+	(*work.LocalVolume)(nil),            // 57: dc.work.v1.LocalVolume
+	(*work.Sbatch)(nil),                 // 58: dc.work.v1.Sbatch
+	(*work.Orders)(nil),                 // 59: dc.work.v1.Orders
+	(*work.Sight)(nil),                  // 60: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),             // 61: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	36, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	36, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	37, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	36, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	36, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	38, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	36, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	39, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	36, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	40, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	41, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	42, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	30, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	43, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	31, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	44, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	45, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	36, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	46, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	36, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	47, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	36, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	48, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	36, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	49, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	36, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	50, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	36, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
-	51, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
-	36, // 29: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
-	52, // 30: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
-	53, // 31: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
-	54, // 32: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
-	36, // 33: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
-	36, // 34: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
-	32, // 35: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
-	36, // 36: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
-	33, // 37: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
-	34, // 38: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
-	35, // 39: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
-	33, // 40: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
-	40, // 41: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
-	55, // 42: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
-	42, // 43: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
-	5,  // 44: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 45: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 46: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 47: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 48: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 49: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 50: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 51: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 52: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 53: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 54: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 55: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 56: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 57: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 58: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 59: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 60: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 61: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	21, // 62: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
-	23, // 63: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
-	8,  // 64: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
-	25, // 65: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
-	26, // 66: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
-	28, // 67: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
-	19, // 68: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 69: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 70: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 71: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 72: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 73: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 74: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 75: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	39, // 76: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	40, // 77: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 78: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 79: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 80: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 81: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 82: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	40, // 83: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 84: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 85: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 86: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 87: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	56, // 88: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 89: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	22, // 90: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
-	24, // 91: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
-	24, // 92: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
-	4,  // 93: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
-	27, // 94: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
-	29, // 95: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
-	57, // 96: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	58, // 97: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 98: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 99: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	72, // [72:100] is the sub-list for method output_type
-	44, // [44:72] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	39, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	39, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	40, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	39, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	39, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	41, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	39, // 6: dc.v1.JobsChownRequest.header:type_name -> dc.v1.Header
+	39, // 7: dc.v1.JobsDependentsRequest.header:type_name -> dc.v1.Header
+	39, // 8: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	42, // 9: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	39, // 10: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	43, // 11: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	44, // 12: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	45, // 13: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	33, // 14: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	46, // 15: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	34, // 16: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	47, // 17: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	48, // 18: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	39, // 19: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	49, // 20: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	39, // 21: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	50, // 22: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	39, // 23: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	51, // 24: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	39, // 25: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	52, // 26: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	39, // 27: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	53, // 28: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	39, // 29: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	54, // 30: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	39, // 31: dc.v1.JobsOpenVolumesRequest.header:type_name -> dc.v1.Header
+	55, // 32: dc.v1.JobsOpenVolumesRequest.user:type_name -> dc.work.v1.Owner
+	56, // 33: dc.v1.JobsVolumes.volumes:type_name -> dc.work.v1.Volume
+	57, // 34: dc.v1.JobsVolumes.local:type_name -> dc.work.v1.LocalVolume
+	39, // 35: dc.v1.JobsRemoveVolumeRequest.header:type_name -> dc.v1.Header
+	39, // 36: dc.v1.JobsImagesRequest.header:type_name -> dc.v1.Header
+	35, // 37: dc.v1.JobsImages.uses:type_name -> dc.v1.JobsImages.Use
+	39, // 38: dc.v1.JobsBatchesRequest.header:type_name -> dc.v1.Header
+	36, // 39: dc.v1.JobsBatchesRequest.from:type_name -> dc.v1.JobsBatchesRequest.Position
+	37, // 40: dc.v1.JobsBatches.batches:type_name -> dc.v1.JobsBatches.Batch
+	38, // 41: dc.v1.JobsBatches.nodes:type_name -> dc.v1.JobsBatches.NodesEntry
+	36, // 42: dc.v1.JobsBatches.next:type_name -> dc.v1.JobsBatchesRequest.Position
+	43, // 43: dc.v1.JobsBatches.Batch.job:type_name -> dc.work.v1.Job
+	58, // 44: dc.v1.JobsBatches.Batch.summary:type_name -> dc.work.v1.Sbatch
+	45, // 45: dc.v1.JobsBatches.Batch.tasks:type_name -> dc.work.v1.Task
+	5,  // 46: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 47: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 48: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 49: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	10, // 50: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	11, // 51: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	11, // 52: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	11, // 53: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	11, // 54: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	11, // 55: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	11, // 56: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	11, // 57: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	11, // 58: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	11, // 59: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	11, // 60: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	18, // 61: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	20, // 62: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	21, // 63: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	24, // 64: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	26, // 65: dc.v1.Jobs.OpenVolumes:input_type -> dc.v1.JobsOpenVolumesRequest
+	11, // 66: dc.v1.Jobs.Volumes:input_type -> dc.v1.JobsQuery
+	28, // 67: dc.v1.Jobs.RemoveVolume:input_type -> dc.v1.JobsRemoveVolumeRequest
+	29, // 68: dc.v1.Jobs.Images:input_type -> dc.v1.JobsImagesRequest
+	31, // 69: dc.v1.Jobs.Batches:input_type -> dc.v1.JobsBatchesRequest
+	7,  // 70: dc.v1.Jobs.Chown:input_type -> dc.v1.JobsChownRequest
+	8,  // 71: dc.v1.Jobs.Dependents:input_type -> dc.v1.JobsDependentsRequest
+	22, // 72: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	23, // 73: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 74: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 75: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 76: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 77: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 78: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 79: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	42, // 80: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	43, // 81: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	12, // 82: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	12, // 83: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	13, // 84: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	14, // 85: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	15, // 86: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	43, // 87: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 88: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	16, // 89: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	17, // 90: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	19, // 91: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	59, // 92: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 93: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	25, // 94: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	27, // 95: dc.v1.Jobs.OpenVolumes:output_type -> dc.v1.JobsVolumes
+	27, // 96: dc.v1.Jobs.Volumes:output_type -> dc.v1.JobsVolumes
+	4,  // 97: dc.v1.Jobs.RemoveVolume:output_type -> dc.v1.JobsText
+	30, // 98: dc.v1.Jobs.Images:output_type -> dc.v1.JobsImages
+	32, // 99: dc.v1.Jobs.Batches:output_type -> dc.v1.JobsBatches
+	4,  // 100: dc.v1.Jobs.Chown:output_type -> dc.v1.JobsText
+	9,  // 101: dc.v1.Jobs.Dependents:output_type -> dc.v1.JobsDependents
+	60, // 102: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	61, // 103: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 104: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 105: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	76, // [76:106] is the sub-list for method output_type
+	46, // [46:76] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -2211,14 +2398,14 @@ func file_job_service_proto_init() {
 		return
 	}
 	file_header_proto_init()
-	file_job_service_proto_msgTypes[28].OneofWrappers = []any{}
+	file_job_service_proto_msgTypes[31].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

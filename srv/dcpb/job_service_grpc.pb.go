@@ -46,6 +46,8 @@ const (
 	Jobs_RemoveVolume_FullMethodName = "/dc.v1.Jobs/RemoveVolume"
 	Jobs_Images_FullMethodName       = "/dc.v1.Jobs/Images"
 	Jobs_Batches_FullMethodName      = "/dc.v1.Jobs/Batches"
+	Jobs_Chown_FullMethodName        = "/dc.v1.Jobs/Chown"
+	Jobs_Dependents_FullMethodName   = "/dc.v1.Jobs/Dependents"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -83,6 +85,10 @@ type JobsClient interface {
 	Images(ctx context.Context, in *JobsImagesRequest, opts ...grpc.CallOption) (*JobsImages, error)
 	// Batches gives a page of batch jobs, with their tasks.
 	Batches(ctx context.Context, in *JobsBatchesRequest, opts ...grpc.CallOption) (*JobsBatches, error)
+	// Chown gives a job to another user.
+	Chown(ctx context.Context, in *JobsChownRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// Dependents names the live jobs that would lose tasks if a user were removed.
+	Dependents(ctx context.Context, in *JobsDependentsRequest, opts ...grpc.CallOption) (*JobsDependents, error)
 }
 
 type jobsClient struct {
@@ -333,6 +339,26 @@ func (c *jobsClient) Batches(ctx context.Context, in *JobsBatchesRequest, opts .
 	return out, nil
 }
 
+func (c *jobsClient) Chown(ctx context.Context, in *JobsChownRequest, opts ...grpc.CallOption) (*JobsText, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Chown_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Dependents(ctx context.Context, in *JobsDependentsRequest, opts ...grpc.CallOption) (*JobsDependents, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsDependents)
+	err := c.cc.Invoke(ctx, Jobs_Dependents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -368,6 +394,10 @@ type JobsServer interface {
 	Images(context.Context, *JobsImagesRequest) (*JobsImages, error)
 	// Batches gives a page of batch jobs, with their tasks.
 	Batches(context.Context, *JobsBatchesRequest) (*JobsBatches, error)
+	// Chown gives a job to another user.
+	Chown(context.Context, *JobsChownRequest) (*JobsText, error)
+	// Dependents names the live jobs that would lose tasks if a user were removed.
+	Dependents(context.Context, *JobsDependentsRequest) (*JobsDependents, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -449,6 +479,12 @@ func (UnimplementedJobsServer) Images(context.Context, *JobsImagesRequest) (*Job
 }
 func (UnimplementedJobsServer) Batches(context.Context, *JobsBatchesRequest) (*JobsBatches, error) {
 	return nil, status.Error(codes.Unimplemented, "method Batches not implemented")
+}
+func (UnimplementedJobsServer) Chown(context.Context, *JobsChownRequest) (*JobsText, error) {
+	return nil, status.Error(codes.Unimplemented, "method Chown not implemented")
+}
+func (UnimplementedJobsServer) Dependents(context.Context, *JobsDependentsRequest) (*JobsDependents, error) {
+	return nil, status.Error(codes.Unimplemented, "method Dependents not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -903,6 +939,42 @@ func _Jobs_Batches_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Chown_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsChownRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Chown(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Chown_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Chown(ctx, req.(*JobsChownRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Dependents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsDependentsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Dependents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Dependents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Dependents(ctx, req.(*JobsDependentsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1005,6 +1077,14 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Batches",
 			Handler:    _Jobs_Batches_Handler,
+		},
+		{
+			MethodName: "Chown",
+			Handler:    _Jobs_Chown_Handler,
+		},
+		{
+			MethodName: "Dependents",
+			Handler:    _Jobs_Dependents_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

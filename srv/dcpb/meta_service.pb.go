@@ -1998,6 +1998,7 @@ type MetaMintTokenRequest struct {
 	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // how many nodes it admits; 0: one
 	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers
 	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
+	Maker         *uint32                `protobuf:"varint,60,opt,name=maker,proto3,oneof" json:"maker,omitempty"`                                                                      // the uid of the administrator with whose rights it ends
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2072,6 +2073,13 @@ func (x *MetaMintTokenRequest) GetLabels() map[string]string {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *MetaMintTokenRequest) GetMaker() uint32 {
+	if x != nil && x.Maker != nil {
+		return *x.Maker
+	}
+	return 0
 }
 
 type MetaMintTokenReply struct {
@@ -3665,17 +3673,19 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
 	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
 	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12.\n" +
-	"\ttolerance\x18\x05 \x01(\v2\x10.dc.v1.ToleranceR\ttolerance\"\x90\x02\n" +
+	"\ttolerance\x18\x05 \x01(\v2\x10.dc.v1.ToleranceR\ttolerance\"\xb5\x02\n" +
 	"\x14MetaMintTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12\x12\n" +
 	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
 	"\x06worker\x182 \x01(\bR\x06worker\x12?\n" +
-	"\x06labels\x183 \x03(\v2'.dc.v1.MetaMintTokenRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x183 \x03(\v2'.dc.v1.MetaMintTokenRequest.LabelsEntryR\x06labels\x12\x19\n" +
+	"\x05maker\x18< \x01(\rH\x00R\x05maker\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
+	"\x06_maker\"\x86\x01\n" +
 	"\x12MetaMintTokenReply\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12%\n" +
@@ -3785,14 +3795,16 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
 	"\x05nodes\x18\x03 \x01(\rR\x05nodes\x12\x12\n" +
-	"\x04down\x18\x04 \x01(\tR\x04down2\x8a\f\n" +
+	"\x04down\x18\x04 \x01(\tR\x04down2\x95\r\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
 	"\x05Watch\x12\x17.dc.v1.MetaWatchRequest\x1a\x15.dc.v1.MetaWatchReply0\x01\x12:\n" +
 	"\x06Status\x12\x18.dc.v1.MetaStatusRequest\x1a\x16.dc.v1.MetaStatusReply\x12I\n" +
 	"\vNodeChanges\x12\x1d.dc.v1.MetaNodeChangesRequest\x1a\x1b.dc.v1.MetaNodeChangesReply\x12C\n" +
-	"\tMintToken\x12\x1b.dc.v1.MetaMintTokenRequest\x1a\x19.dc.v1.MetaMintTokenReply\x127\n" +
+	"\tMintToken\x12\x1b.dc.v1.MetaMintTokenRequest\x1a\x19.dc.v1.MetaMintTokenReply\x12<\n" +
+	"\x06Tokens\x12\x19.dc.v1.AdminTokensRequest\x1a\x17.dc.v1.AdminTokensReply\x12K\n" +
+	"\vRevokeToken\x12\x1e.dc.v1.AdminRevokeTokenRequest\x1a\x1c.dc.v1.AdminRevokeTokenReply\x127\n" +
 	"\x05Admit\x12\x17.dc.v1.MetaAdmitRequest\x1a\x15.dc.v1.MetaAdmitReply\x12=\n" +
 	"\aSetNode\x12\x19.dc.v1.MetaSetNodeRequest\x1a\x17.dc.v1.MetaSetNodeReply\x12F\n" +
 	"\n" +
@@ -3892,10 +3904,14 @@ var file_meta_service_proto_goTypes = []any{
 	(*AdminNode)(nil),                   // 57: dc.v1.AdminNode
 	(*AdminGroup)(nil),                  // 58: dc.v1.AdminGroup
 	(*Tolerance)(nil),                   // 59: dc.v1.Tolerance
-	(*ReplicasRequest)(nil),             // 60: dc.v1.ReplicasRequest
-	(*FinalizeRequest)(nil),             // 61: dc.v1.FinalizeRequest
-	(*ReplicasReply)(nil),               // 62: dc.v1.ReplicasReply
-	(*FinalizeReply)(nil),               // 63: dc.v1.FinalizeReply
+	(*AdminTokensRequest)(nil),          // 60: dc.v1.AdminTokensRequest
+	(*AdminRevokeTokenRequest)(nil),     // 61: dc.v1.AdminRevokeTokenRequest
+	(*ReplicasRequest)(nil),             // 62: dc.v1.ReplicasRequest
+	(*FinalizeRequest)(nil),             // 63: dc.v1.FinalizeRequest
+	(*AdminTokensReply)(nil),            // 64: dc.v1.AdminTokensReply
+	(*AdminRevokeTokenReply)(nil),       // 65: dc.v1.AdminRevokeTokenReply
+	(*ReplicasReply)(nil),               // 66: dc.v1.ReplicasReply
+	(*FinalizeReply)(nil),               // 67: dc.v1.FinalizeReply
 }
 var file_meta_service_proto_depIdxs = []int32{
 	52, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
@@ -3957,52 +3973,56 @@ var file_meta_service_proto_depIdxs = []int32{
 	22, // 56: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
 	13, // 57: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
 	24, // 58: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	26, // 59: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	28, // 60: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	30, // 61: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	32, // 62: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	60, // 63: dc.v1.Meta.Replicas:input_type -> dc.v1.ReplicasRequest
-	34, // 64: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	45, // 65: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 66: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 67: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	37, // 68: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	38, // 69: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	40, // 70: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	42, // 71: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	43, // 72: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	43, // 73: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	61, // 74: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
-	61, // 75: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
-	0,  // 76: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	3,  // 77: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	9,  // 78: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	18, // 79: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	21, // 80: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	23, // 81: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	14, // 82: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	25, // 83: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	27, // 84: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	29, // 85: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	31, // 86: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	33, // 87: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	62, // 88: dc.v1.Meta.Replicas:output_type -> dc.v1.ReplicasReply
-	35, // 89: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	46, // 90: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 91: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 92: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 93: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	39, // 94: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	41, // 95: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	39, // 96: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	44, // 97: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	44, // 98: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	63, // 99: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
-	63, // 100: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
-	2,  // 101: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	4,  // 102: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	78, // [78:103] is the sub-list for method output_type
-	53, // [53:78] is the sub-list for method input_type
+	60, // 59: dc.v1.Meta.Tokens:input_type -> dc.v1.AdminTokensRequest
+	61, // 60: dc.v1.Meta.RevokeToken:input_type -> dc.v1.AdminRevokeTokenRequest
+	26, // 61: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	28, // 62: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	30, // 63: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	32, // 64: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	62, // 65: dc.v1.Meta.Replicas:input_type -> dc.v1.ReplicasRequest
+	34, // 66: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	45, // 67: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 68: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 69: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	37, // 70: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	38, // 71: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	40, // 72: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	42, // 73: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	43, // 74: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	43, // 75: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	63, // 76: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
+	63, // 77: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
+	0,  // 78: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	3,  // 79: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	9,  // 80: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	18, // 81: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	21, // 82: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	23, // 83: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	14, // 84: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	25, // 85: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	64, // 86: dc.v1.Meta.Tokens:output_type -> dc.v1.AdminTokensReply
+	65, // 87: dc.v1.Meta.RevokeToken:output_type -> dc.v1.AdminRevokeTokenReply
+	27, // 88: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	29, // 89: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	31, // 90: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	33, // 91: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	66, // 92: dc.v1.Meta.Replicas:output_type -> dc.v1.ReplicasReply
+	35, // 93: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	46, // 94: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 95: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 96: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 97: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	39, // 98: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	41, // 99: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	39, // 100: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	44, // 101: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	44, // 102: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	67, // 103: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
+	67, // 104: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
+	2,  // 105: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	4,  // 106: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	80, // [80:107] is the sub-list for method output_type
+	53, // [53:80] is the sub-list for method input_type
 	53, // [53:53] is the sub-list for extension type_name
 	53, // [53:53] is the sub-list for extension extendee
 	0,  // [0:53] is the sub-list for field type_name
@@ -4019,6 +4039,7 @@ func file_meta_service_proto_init() {
 	file_header_proto_init()
 	file_upgrade_proto_init()
 	file_meta_service_proto_msgTypes[21].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[24].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[28].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}

@@ -27,6 +27,8 @@ const (
 	Meta_Status_FullMethodName           = "/dc.v1.Meta/Status"
 	Meta_NodeChanges_FullMethodName      = "/dc.v1.Meta/NodeChanges"
 	Meta_MintToken_FullMethodName        = "/dc.v1.Meta/MintToken"
+	Meta_Tokens_FullMethodName           = "/dc.v1.Meta/Tokens"
+	Meta_RevokeToken_FullMethodName      = "/dc.v1.Meta/RevokeToken"
 	Meta_Admit_FullMethodName            = "/dc.v1.Meta/Admit"
 	Meta_SetNode_FullMethodName          = "/dc.v1.Meta/SetNode"
 	Meta_RemoveNode_FullMethodName       = "/dc.v1.Meta/RemoveNode"
@@ -62,6 +64,9 @@ type MetaClient interface {
 	NodeChanges(ctx context.Context, in *MetaNodeChangesRequest, opts ...grpc.CallOption) (*MetaNodeChangesReply, error)
 	// MintToken makes a join token known.
 	MintToken(ctx context.Context, in *MetaMintTokenRequest, opts ...grpc.CallOption) (*MetaMintTokenReply, error)
+	// Tokens lists the join tokens that are still valid, and RevokeToken ends one.
+	Tokens(ctx context.Context, in *AdminTokensRequest, opts ...grpc.CallOption) (*AdminTokensReply, error)
+	RevokeToken(ctx context.Context, in *AdminRevokeTokenRequest, opts ...grpc.CallOption) (*AdminRevokeTokenReply, error)
 	// Admit consumes a token and signs a node's certificate.
 	Admit(ctx context.Context, in *MetaAdmitRequest, opts ...grpc.CallOption) (*MetaAdmitReply, error)
 	SetNode(ctx context.Context, in *MetaSetNodeRequest, opts ...grpc.CallOption) (*MetaSetNodeReply, error)
@@ -162,6 +167,26 @@ func (c *metaClient) MintToken(ctx context.Context, in *MetaMintTokenRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaMintTokenReply)
 	err := c.cc.Invoke(ctx, Meta_MintToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) Tokens(ctx context.Context, in *AdminTokensRequest, opts ...grpc.CallOption) (*AdminTokensReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdminTokensReply)
+	err := c.cc.Invoke(ctx, Meta_Tokens_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) RevokeToken(ctx context.Context, in *AdminRevokeTokenRequest, opts ...grpc.CallOption) (*AdminRevokeTokenReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdminRevokeTokenReply)
+	err := c.cc.Invoke(ctx, Meta_RevokeToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -354,6 +379,9 @@ type MetaServer interface {
 	NodeChanges(context.Context, *MetaNodeChangesRequest) (*MetaNodeChangesReply, error)
 	// MintToken makes a join token known.
 	MintToken(context.Context, *MetaMintTokenRequest) (*MetaMintTokenReply, error)
+	// Tokens lists the join tokens that are still valid, and RevokeToken ends one.
+	Tokens(context.Context, *AdminTokensRequest) (*AdminTokensReply, error)
+	RevokeToken(context.Context, *AdminRevokeTokenRequest) (*AdminRevokeTokenReply, error)
 	// Admit consumes a token and signs a node's certificate.
 	Admit(context.Context, *MetaAdmitRequest) (*MetaAdmitReply, error)
 	SetNode(context.Context, *MetaSetNodeRequest) (*MetaSetNodeReply, error)
@@ -408,6 +436,12 @@ func (UnimplementedMetaServer) NodeChanges(context.Context, *MetaNodeChangesRequ
 }
 func (UnimplementedMetaServer) MintToken(context.Context, *MetaMintTokenRequest) (*MetaMintTokenReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MintToken not implemented")
+}
+func (UnimplementedMetaServer) Tokens(context.Context, *AdminTokensRequest) (*AdminTokensReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tokens not implemented")
+}
+func (UnimplementedMetaServer) RevokeToken(context.Context, *AdminRevokeTokenRequest) (*AdminRevokeTokenReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevokeToken not implemented")
 }
 func (UnimplementedMetaServer) Admit(context.Context, *MetaAdmitRequest) (*MetaAdmitReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Admit not implemented")
@@ -578,6 +612,42 @@ func _Meta_MintToken_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).MintToken(ctx, req.(*MetaMintTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_Tokens_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdminTokensRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).Tokens(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_Tokens_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).Tokens(ctx, req.(*AdminTokensRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_RevokeToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdminRevokeTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).RevokeToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_RevokeToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).RevokeToken(ctx, req.(*AdminRevokeTokenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -914,6 +984,14 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MintToken",
 			Handler:    _Meta_MintToken_Handler,
+		},
+		{
+			MethodName: "Tokens",
+			Handler:    _Meta_Tokens_Handler,
+		},
+		{
+			MethodName: "RevokeToken",
+			Handler:    _Meta_RevokeToken_Handler,
 		},
 		{
 			MethodName: "Admit",

@@ -292,12 +292,15 @@ func (*JobsCommand_Local) isJobsCommand_Op() {}
 
 // JobsSubmit adds a job, updates a live one of that name, or runs an ended one anew.
 type JobsSubmit struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // "" makes one up
-	Version       *work.Version          `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	Shape         *work.Shape            `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
-	Owner         *work.Owner            `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
-	SharedName    bool                   `protobuf:"varint,5,opt,name=shared_name,json=sharedName,proto3" json:"shared_name,omitempty"` // if a live job or another user's has the name, a number is added to it; behind the gate of 0.12
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // "" makes one up
+	Version    *work.Version          `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	Shape      *work.Shape            `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
+	Owner      *work.Owner            `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	SharedName bool                   `protobuf:"varint,5,opt,name=shared_name,json=sharedName,proto3" json:"shared_name,omitempty"` // if a live job or another user's has the name, a number is added to it; behind the gate of 0.12
+	// These make it a change of the owner, of that job at that version. They are set behind the gate of 0.14.
+	ChownJob      uint64 `protobuf:"varint,6,opt,name=chown_job,json=chownJob,proto3" json:"chown_job,omitempty"`
+	ChownVersion  uint32 `protobuf:"varint,7,opt,name=chown_version,json=chownVersion,proto3" json:"chown_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -365,6 +368,20 @@ func (x *JobsSubmit) GetSharedName() bool {
 		return x.SharedName
 	}
 	return false
+}
+
+func (x *JobsSubmit) GetChownJob() uint64 {
+	if x != nil {
+		return x.ChownJob
+	}
+	return 0
+}
+
+func (x *JobsSubmit) GetChownVersion() uint32 {
+	if x != nil {
+		return x.ChownVersion
+	}
+	return 0
 }
 
 // JobsVolumes changes the records of exclusive volumes.
@@ -738,7 +755,7 @@ const file_jobs_proto_rawDesc = "" +
 	"\avolumes\x18\x1e \x01(\v2\x1a.dc.command.v1.JobsVolumesH\x00R\avolumes\x12/\n" +
 	"\x05local\x18\x1f \x01(\v2\x17.dc.work.v1.LocalVolumeH\x00R\x05localB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\n" +
-	"\"\xc2\x01\n" +
+	"\"\x84\x02\n" +
 	"\n" +
 	"JobsSubmit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
@@ -746,7 +763,9 @@ const file_jobs_proto_rawDesc = "" +
 	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\x12'\n" +
 	"\x05owner\x18\x04 \x01(\v2\x11.dc.work.v1.OwnerR\x05owner\x12\x1f\n" +
 	"\vshared_name\x18\x05 \x01(\bR\n" +
-	"sharedName\"a\n" +
+	"sharedName\x12\x1b\n" +
+	"\tchown_job\x18\x06 \x01(\x04R\bchownJob\x12#\n" +
+	"\rchown_version\x18\a \x01(\rR\fchownVersion\"a\n" +
 	"\vJobsVolumes\x12*\n" +
 	"\x06fenced\x18\x01 \x03(\v2\x12.dc.work.v1.VolumeR\x06fenced\x12&\n" +
 	"\x04take\x18\x02 \x03(\v2\x12.dc.work.v1.VolumeR\x04take\"=\n" +

@@ -3530,7 +3530,8 @@ func (x *KVReceipt) GetWhy() []byte {
 type KVSettle struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // of the receipt
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                    // of the receipt
+	MarkMoved     bool                   `protobuf:"varint,3,opt,name=mark_moved,json=markMoved,proto3" json:"mark_moved,omitempty"` // history records that the rows went to another group; behind the gate of 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3577,6 +3578,13 @@ func (x *KVSettle) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *KVSettle) GetMarkMoved() bool {
+	if x != nil {
+		return x.MarkMoved
+	}
+	return false
 }
 
 // KVPart is what a transaction does in one table of one group (docs/design/commit.md).
@@ -5382,10 +5390,12 @@ const file_kv_table_proto_rawDesc = "" +
 	"\amade_ms\x18\x01 \x01(\x03R\x06madeMs\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\rR\x04kind\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\fR\x03why\"6\n" +
+	"\x03why\x18\x04 \x01(\fR\x03why\"U\n" +
 	"\bKVSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xd0\x02\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1d\n" +
+	"\n" +
+	"mark_moved\x18\x03 \x01(\bR\tmarkMoved\"\xd0\x02\n" +
 	"\x06KVPart\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12&\n" +
 	"\x03txn\x18\x02 \x01(\v2\x14.dc.command.v1.KVTxnR\x03txn\x125\n" +

@@ -72,7 +72,7 @@ func (x MetaAuthority_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaAuthority_Phase.Descriptor instead.
 func (MetaAuthority_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{21, 0}
+	return file_meta_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type MetaNode_State int32
@@ -121,7 +121,7 @@ func (x MetaNode_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaNode_State.Descriptor instead.
 func (MetaNode_State) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{22, 0}
+	return file_meta_proto_rawDescGZIP(), []int{23, 0}
 }
 
 // MetaCommand is one replicated command.
@@ -153,6 +153,7 @@ type MetaCommand struct {
 	//	*MetaCommand_EnterTrash
 	//	*MetaCommand_LeaveTrash
 	//	*MetaCommand_LeftTrash
+	//	*MetaCommand_RevokeToken
 	//	*MetaCommand_EndRestore
 	//	*MetaCommand_SetReplicas
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
@@ -411,6 +412,15 @@ func (x *MetaCommand) GetLeftTrash() *MetaLeftTrash {
 	return nil
 }
 
+func (x *MetaCommand) GetRevokeToken() *MetaRevokeToken {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_RevokeToken); ok {
+			return x.RevokeToken
+		}
+	}
+	return nil
+}
+
 func (x *MetaCommand) GetEndRestore() *MetaEndRestore {
 	if x != nil {
 		if x, ok := x.Op.(*MetaCommand_EndRestore); ok {
@@ -525,6 +535,10 @@ type MetaCommand_LeftTrash struct {
 	LeftTrash *MetaLeftTrash `protobuf:"bytes,62,opt,name=left_trash,json=leftTrash,proto3,oneof"`
 }
 
+type MetaCommand_RevokeToken struct {
+	RevokeToken *MetaRevokeToken `protobuf:"bytes,75,opt,name=revoke_token,json=revokeToken,proto3,oneof"` // behind the gate of 0.14
+}
+
 type MetaCommand_EndRestore struct {
 	EndRestore *MetaEndRestore `protobuf:"bytes,90,opt,name=end_restore,json=endRestore,proto3,oneof"` // only in clusters that a restore has founded with format 0.13
 }
@@ -578,6 +592,8 @@ func (*MetaCommand_EnterTrash) isMetaCommand_Op() {}
 func (*MetaCommand_LeaveTrash) isMetaCommand_Op() {}
 
 func (*MetaCommand_LeftTrash) isMetaCommand_Op() {}
+
+func (*MetaCommand_RevokeToken) isMetaCommand_Op() {}
 
 func (*MetaCommand_EndRestore) isMetaCommand_Op() {}
 
@@ -818,6 +834,8 @@ type MetaMintToken struct {
 	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // how many nodes it admits; 0: one; since 0.12.0
 	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers; since 0.12.0
 	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
+	Maker         *uint32                `protobuf:"varint,60,opt,name=maker,proto3,oneof" json:"maker,omitempty"`                                                                      // see MetaToken; behind the gate of 0.14
+	IfAuthVersion uint64                 `protobuf:"varint,61,opt,name=if_auth_version,json=ifAuthVersion,proto3" json:"if_auth_version,omitempty"`                                     // with maker: the MetaAuth.version by which the maker is an administrator
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -887,6 +905,65 @@ func (x *MetaMintToken) GetLabels() map[string]string {
 	return nil
 }
 
+func (x *MetaMintToken) GetMaker() uint32 {
+	if x != nil && x.Maker != nil {
+		return *x.Maker
+	}
+	return 0
+}
+
+func (x *MetaMintToken) GetIfAuthVersion() uint64 {
+	if x != nil {
+		return x.IfAuthVersion
+	}
+	return 0
+}
+
+// MetaRevokeToken ends the one valid token whose hash, in hexadecimal, begins with id.
+type MetaRevokeToken struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaRevokeToken) Reset() {
+	*x = MetaRevokeToken{}
+	mi := &file_meta_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaRevokeToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaRevokeToken) ProtoMessage() {}
+
+func (x *MetaRevokeToken) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaRevokeToken.ProtoReflect.Descriptor instead.
+func (*MetaRevokeToken) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *MetaRevokeToken) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 // MetaAdmit consumes a token and makes a node. The same key may repeat it (an answer was lost) and gets the same node.
 type MetaAdmit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -901,7 +978,7 @@ type MetaAdmit struct {
 
 func (x *MetaAdmit) Reset() {
 	*x = MetaAdmit{}
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +990,7 @@ func (x *MetaAdmit) String() string {
 func (*MetaAdmit) ProtoMessage() {}
 
 func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +1003,7 @@ func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmit.ProtoReflect.Descriptor instead.
 func (*MetaAdmit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{6}
+	return file_meta_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaAdmit) GetHash() []byte {
@@ -977,7 +1054,7 @@ type MetaRegister struct {
 
 func (x *MetaRegister) Reset() {
 	*x = MetaRegister{}
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -989,7 +1066,7 @@ func (x *MetaRegister) String() string {
 func (*MetaRegister) ProtoMessage() {}
 
 func (x *MetaRegister) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1002,7 +1079,7 @@ func (x *MetaRegister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegister.ProtoReflect.Descriptor instead.
 func (*MetaRegister) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{7}
+	return file_meta_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MetaRegister) GetNode() uint64 {
@@ -1046,7 +1123,7 @@ type MetaSetNode struct {
 
 func (x *MetaSetNode) Reset() {
 	*x = MetaSetNode{}
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1135,7 @@ func (x *MetaSetNode) String() string {
 func (*MetaSetNode) ProtoMessage() {}
 
 func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1148,7 @@ func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNode.ProtoReflect.Descriptor instead.
 func (*MetaSetNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{8}
+	return file_meta_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MetaSetNode) GetNode() uint64 {
@@ -1113,7 +1190,7 @@ type MetaRemoveNode struct {
 
 func (x *MetaRemoveNode) Reset() {
 	*x = MetaRemoveNode{}
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1202,7 @@ func (x *MetaRemoveNode) String() string {
 func (*MetaRemoveNode) ProtoMessage() {}
 
 func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1215,7 @@ func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNode.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{9}
+	return file_meta_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MetaRemoveNode) GetNode() uint64 {
@@ -1166,7 +1243,7 @@ type MetaRecordKey struct {
 
 func (x *MetaRecordKey) Reset() {
 	*x = MetaRecordKey{}
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1255,7 @@ func (x *MetaRecordKey) String() string {
 func (*MetaRecordKey) ProtoMessage() {}
 
 func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1268,7 @@ func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRecordKey.ProtoReflect.Descriptor instead.
 func (*MetaRecordKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{10}
+	return file_meta_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MetaRecordKey) GetNode() uint64 {
@@ -1217,7 +1294,7 @@ type MetaBeginRotation struct {
 
 func (x *MetaBeginRotation) Reset() {
 	*x = MetaBeginRotation{}
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1306,7 @@ func (x *MetaBeginRotation) String() string {
 func (*MetaBeginRotation) ProtoMessage() {}
 
 func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1319,7 @@ func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaBeginRotation.ProtoReflect.Descriptor instead.
 func (*MetaBeginRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{11}
+	return file_meta_proto_rawDescGZIP(), []int{12}
 }
 
 // MetaAdvanceRotation ends the present phase of a rotation.
@@ -1259,7 +1336,7 @@ type MetaAdvanceRotation struct {
 
 func (x *MetaAdvanceRotation) Reset() {
 	*x = MetaAdvanceRotation{}
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1348,7 @@ func (x *MetaAdvanceRotation) String() string {
 func (*MetaAdvanceRotation) ProtoMessage() {}
 
 func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1361,7 @@ func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdvanceRotation.ProtoReflect.Descriptor instead.
 func (*MetaAdvanceRotation) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{12}
+	return file_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaAdvanceRotation) GetIfEpoch() uint64 {
@@ -1329,7 +1406,7 @@ type MetaPlace struct {
 
 func (x *MetaPlace) Reset() {
 	*x = MetaPlace{}
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1418,7 @@ func (x *MetaPlace) String() string {
 func (*MetaPlace) ProtoMessage() {}
 
 func (x *MetaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1431,7 @@ func (x *MetaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPlace.ProtoReflect.Descriptor instead.
 func (*MetaPlace) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{13}
+	return file_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaPlace) GetGroup() uint64 {
@@ -1402,7 +1479,7 @@ type MetaGroupStarted struct {
 
 func (x *MetaGroupStarted) Reset() {
 	*x = MetaGroupStarted{}
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1491,7 @@ func (x *MetaGroupStarted) String() string {
 func (*MetaGroupStarted) ProtoMessage() {}
 
 func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1504,7 @@ func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStarted.ProtoReflect.Descriptor instead.
 func (*MetaGroupStarted) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14}
+	return file_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaGroupStarted) GetGroup() uint64 {
@@ -1451,7 +1528,7 @@ type MetaCreateDescriptor struct {
 
 func (x *MetaCreateDescriptor) Reset() {
 	*x = MetaCreateDescriptor{}
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1540,7 @@ func (x *MetaCreateDescriptor) String() string {
 func (*MetaCreateDescriptor) ProtoMessage() {}
 
 func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1553,7 @@ func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15}
+	return file_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaCreateDescriptor) GetKind() string {
@@ -1532,7 +1609,7 @@ type MetaMarkDropping struct {
 
 func (x *MetaMarkDropping) Reset() {
 	*x = MetaMarkDropping{}
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1621,7 @@ func (x *MetaMarkDropping) String() string {
 func (*MetaMarkDropping) ProtoMessage() {}
 
 func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1634,7 @@ func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMarkDropping.ProtoReflect.Descriptor instead.
 func (*MetaMarkDropping) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{16}
+	return file_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaMarkDropping) GetKind() string {
@@ -1584,7 +1661,7 @@ type MetaRemoveDescriptor struct {
 
 func (x *MetaRemoveDescriptor) Reset() {
 	*x = MetaRemoveDescriptor{}
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1673,7 @@ func (x *MetaRemoveDescriptor) String() string {
 func (*MetaRemoveDescriptor) ProtoMessage() {}
 
 func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1686,7 @@ func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaRemoveDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{17}
+	return file_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaRemoveDescriptor) GetKind() string {
@@ -1643,7 +1720,7 @@ type MetaSetPerm struct {
 
 func (x *MetaSetPerm) Reset() {
 	*x = MetaSetPerm{}
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1732,7 @@ func (x *MetaSetPerm) String() string {
 func (*MetaSetPerm) ProtoMessage() {}
 
 func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1745,7 @@ func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPerm.ProtoReflect.Descriptor instead.
 func (*MetaSetPerm) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{18}
+	return file_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaSetPerm) GetKind() string {
@@ -1739,7 +1816,7 @@ type MetaResult struct {
 
 func (x *MetaResult) Reset() {
 	*x = MetaResult{}
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1828,7 @@ func (x *MetaResult) String() string {
 func (*MetaResult) ProtoMessage() {}
 
 func (x *MetaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[19]
+	mi := &file_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1841,7 @@ func (x *MetaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaResult.ProtoReflect.Descriptor instead.
 func (*MetaResult) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{19}
+	return file_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaResult) GetNode() *MetaNode {
@@ -1808,7 +1885,7 @@ type MetaCluster struct {
 
 func (x *MetaCluster) Reset() {
 	*x = MetaCluster{}
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1897,7 @@ func (x *MetaCluster) String() string {
 func (*MetaCluster) ProtoMessage() {}
 
 func (x *MetaCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[20]
+	mi := &file_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1910,7 @@ func (x *MetaCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCluster.ProtoReflect.Descriptor instead.
 func (*MetaCluster) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{20}
+	return file_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaCluster) GetCluster() string {
@@ -1927,7 +2004,7 @@ type MetaAuthority struct {
 
 func (x *MetaAuthority) Reset() {
 	*x = MetaAuthority{}
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2016,7 @@ func (x *MetaAuthority) String() string {
 func (*MetaAuthority) ProtoMessage() {}
 
 func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[21]
+	mi := &file_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2029,7 @@ func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuthority.ProtoReflect.Descriptor instead.
 func (*MetaAuthority) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{21}
+	return file_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaAuthority) GetPhase() MetaAuthority_Phase {
@@ -2011,7 +2088,7 @@ type MetaNode struct {
 
 func (x *MetaNode) Reset() {
 	*x = MetaNode{}
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2100,7 @@ func (x *MetaNode) String() string {
 func (*MetaNode) ProtoMessage() {}
 
 func (x *MetaNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[22]
+	mi := &file_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2113,7 @@ func (x *MetaNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNode.ProtoReflect.Descriptor instead.
 func (*MetaNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{22}
+	return file_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaNode) GetId() uint64 {
@@ -2132,13 +2209,15 @@ type MetaToken struct {
 	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // that are left; 0: one
 	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers
 	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
+	Maker         *uint32                `protobuf:"varint,60,opt,name=maker,proto3,oneof" json:"maker,omitempty"`                                                                      // the uid of the administrator with whose rights it ends
+	Revoked       bool                   `protobuf:"varint,61,opt,name=revoked,proto3" json:"revoked,omitempty"`                                                                        // expires_ms says when
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaToken) Reset() {
 	*x = MetaToken{}
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2229,7 @@ func (x *MetaToken) String() string {
 func (*MetaToken) ProtoMessage() {}
 
 func (x *MetaToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[23]
+	mi := &file_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2242,7 @@ func (x *MetaToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaToken.ProtoReflect.Descriptor instead.
 func (*MetaToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{23}
+	return file_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaToken) GetExpiresMs() int64 {
@@ -2208,6 +2287,20 @@ func (x *MetaToken) GetLabels() map[string]string {
 	return nil
 }
 
+func (x *MetaToken) GetMaker() uint32 {
+	if x != nil && x.Maker != nil {
+		return *x.Maker
+	}
+	return 0
+}
+
+func (x *MetaToken) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
+}
+
 // MetaGroup is a group and where it should be.
 type MetaGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2229,7 +2322,7 @@ type MetaGroup struct {
 
 func (x *MetaGroup) Reset() {
 	*x = MetaGroup{}
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2241,7 +2334,7 @@ func (x *MetaGroup) String() string {
 func (*MetaGroup) ProtoMessage() {}
 
 func (x *MetaGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[24]
+	mi := &file_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2254,7 +2347,7 @@ func (x *MetaGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroup.ProtoReflect.Descriptor instead.
 func (*MetaGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{24}
+	return file_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaGroup) GetId() uint64 {
@@ -2361,7 +2454,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2466,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[25]
+	mi := &file_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2479,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{25}
+	return file_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2480,7 +2573,7 @@ type MetaTrash struct {
 
 func (x *MetaTrash) Reset() {
 	*x = MetaTrash{}
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2585,7 @@ func (x *MetaTrash) String() string {
 func (*MetaTrash) ProtoMessage() {}
 
 func (x *MetaTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[26]
+	mi := &file_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2598,7 @@ func (x *MetaTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaTrash.ProtoReflect.Descriptor instead.
 func (*MetaTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{26}
+	return file_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MetaTrash) GetEntry() string {
@@ -2558,7 +2651,7 @@ type MetaEnterTrash struct {
 
 func (x *MetaEnterTrash) Reset() {
 	*x = MetaEnterTrash{}
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2663,7 @@ func (x *MetaEnterTrash) String() string {
 func (*MetaEnterTrash) ProtoMessage() {}
 
 func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[27]
+	mi := &file_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2676,7 @@ func (x *MetaEnterTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaEnterTrash.ProtoReflect.Descriptor instead.
 func (*MetaEnterTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{27}
+	return file_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaEnterTrash) GetKind() string {
@@ -2642,7 +2735,7 @@ type MetaLeaveTrash struct {
 
 func (x *MetaLeaveTrash) Reset() {
 	*x = MetaLeaveTrash{}
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2747,7 @@ func (x *MetaLeaveTrash) String() string {
 func (*MetaLeaveTrash) ProtoMessage() {}
 
 func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[28]
+	mi := &file_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2760,7 @@ func (x *MetaLeaveTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeaveTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeaveTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{28}
+	return file_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaLeaveTrash) GetKind() string {
@@ -2718,7 +2811,7 @@ type MetaLeftTrash struct {
 
 func (x *MetaLeftTrash) Reset() {
 	*x = MetaLeftTrash{}
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2730,7 +2823,7 @@ func (x *MetaLeftTrash) String() string {
 func (*MetaLeftTrash) ProtoMessage() {}
 
 func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[29]
+	mi := &file_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2743,7 +2836,7 @@ func (x *MetaLeftTrash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLeftTrash.ProtoReflect.Descriptor instead.
 func (*MetaLeftTrash) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{29}
+	return file_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaLeftTrash) GetKind() string {
@@ -2792,7 +2885,7 @@ type MetaAuth struct {
 
 func (x *MetaAuth) Reset() {
 	*x = MetaAuth{}
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +2897,7 @@ func (x *MetaAuth) String() string {
 func (*MetaAuth) ProtoMessage() {}
 
 func (x *MetaAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[30]
+	mi := &file_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +2910,7 @@ func (x *MetaAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAuth.ProtoReflect.Descriptor instead.
 func (*MetaAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{30}
+	return file_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaAuth) GetVersion() uint64 {
@@ -2894,7 +2987,7 @@ type MetaIdentity struct {
 
 func (x *MetaIdentity) Reset() {
 	*x = MetaIdentity{}
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2999,7 @@ func (x *MetaIdentity) String() string {
 func (*MetaIdentity) ProtoMessage() {}
 
 func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[31]
+	mi := &file_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3012,7 @@ func (x *MetaIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaIdentity.ProtoReflect.Descriptor instead.
 func (*MetaIdentity) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{31}
+	return file_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaIdentity) GetIssuer() string {
@@ -2954,7 +3047,7 @@ type MetaProtocol struct {
 
 func (x *MetaProtocol) Reset() {
 	*x = MetaProtocol{}
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3059,7 @@ func (x *MetaProtocol) String() string {
 func (*MetaProtocol) ProtoMessage() {}
 
 func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[32]
+	mi := &file_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3072,7 @@ func (x *MetaProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaProtocol.ProtoReflect.Descriptor instead.
 func (*MetaProtocol) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{32}
+	return file_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaProtocol) GetName() string {
@@ -3063,7 +3156,7 @@ type MetaCredential struct {
 
 func (x *MetaCredential) Reset() {
 	*x = MetaCredential{}
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3168,7 @@ func (x *MetaCredential) String() string {
 func (*MetaCredential) ProtoMessage() {}
 
 func (x *MetaCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[33]
+	mi := &file_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3088,7 +3181,7 @@ func (x *MetaCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCredential.ProtoReflect.Descriptor instead.
 func (*MetaCredential) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{33}
+	return file_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaCredential) GetProtocol() string {
@@ -3168,7 +3261,7 @@ type MetaUser struct {
 
 func (x *MetaUser) Reset() {
 	*x = MetaUser{}
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +3273,7 @@ func (x *MetaUser) String() string {
 func (*MetaUser) ProtoMessage() {}
 
 func (x *MetaUser) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[34]
+	mi := &file_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +3286,7 @@ func (x *MetaUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
 func (*MetaUser) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{34}
+	return file_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaUser) GetName() string {
@@ -3284,7 +3377,7 @@ type MetaUserGroup struct {
 
 func (x *MetaUserGroup) Reset() {
 	*x = MetaUserGroup{}
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3389,7 @@ func (x *MetaUserGroup) String() string {
 func (*MetaUserGroup) ProtoMessage() {}
 
 func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[35]
+	mi := &file_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3402,7 @@ func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
 func (*MetaUserGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{35}
+	return file_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaUserGroup) GetName() string {
@@ -3328,20 +3421,21 @@ func (x *MetaUserGroup) GetMembers() []string {
 
 // MetaChangeAuth stores what the leader has validated, if MetaAuth still has the given version.
 type MetaChangeAuth struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	IfVersion     uint64                 `protobuf:"varint,1,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
-	Auth          *MetaAuth              `protobuf:"bytes,2,opt,name=auth,proto3" json:"auth,omitempty"`
-	PutUsers      []*MetaUser            `protobuf:"bytes,3,rep,name=put_users,json=putUsers,proto3" json:"put_users,omitempty"`
-	DeleteUsers   []string               `protobuf:"bytes,4,rep,name=delete_users,json=deleteUsers,proto3" json:"delete_users,omitempty"`
-	PutGroups     []*MetaUserGroup       `protobuf:"bytes,5,rep,name=put_groups,json=putGroups,proto3" json:"put_groups,omitempty"`
-	DeleteGroups  []string               `protobuf:"bytes,6,rep,name=delete_groups,json=deleteGroups,proto3" json:"delete_groups,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	IfVersion      uint64                 `protobuf:"varint,1,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
+	Auth           *MetaAuth              `protobuf:"bytes,2,opt,name=auth,proto3" json:"auth,omitempty"`
+	PutUsers       []*MetaUser            `protobuf:"bytes,3,rep,name=put_users,json=putUsers,proto3" json:"put_users,omitempty"`
+	DeleteUsers    []string               `protobuf:"bytes,4,rep,name=delete_users,json=deleteUsers,proto3" json:"delete_users,omitempty"`
+	PutGroups      []*MetaUserGroup       `protobuf:"bytes,5,rep,name=put_groups,json=putGroups,proto3" json:"put_groups,omitempty"`
+	DeleteGroups   []string               `protobuf:"bytes,6,rep,name=delete_groups,json=deleteGroups,proto3" json:"delete_groups,omitempty"`
+	RevokeTokensOf []uint32               `protobuf:"varint,7,rep,packed,name=revoke_tokens_of,json=revokeTokensOf,proto3" json:"revoke_tokens_of,omitempty"` // makers; behind the gate of 0.14
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MetaChangeAuth) Reset() {
 	*x = MetaChangeAuth{}
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3447,7 @@ func (x *MetaChangeAuth) String() string {
 func (*MetaChangeAuth) ProtoMessage() {}
 
 func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[36]
+	mi := &file_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3460,7 @@ func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
 func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{36}
+	return file_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaChangeAuth) GetIfVersion() uint64 {
@@ -3411,6 +3505,13 @@ func (x *MetaChangeAuth) GetDeleteGroups() []string {
 	return nil
 }
 
+func (x *MetaChangeAuth) GetRevokeTokensOf() []uint32 {
+	if x != nil {
+		return x.RevokeTokensOf
+	}
+	return nil
+}
+
 // MetaLogin is the login of one local uid on one node: the command and the stored record.
 type MetaLogin struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3435,7 +3536,7 @@ type MetaLogin struct {
 
 func (x *MetaLogin) Reset() {
 	*x = MetaLogin{}
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3548,7 @@ func (x *MetaLogin) String() string {
 func (*MetaLogin) ProtoMessage() {}
 
 func (x *MetaLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[37]
+	mi := &file_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3561,7 @@ func (x *MetaLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
 func (*MetaLogin) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{37}
+	return file_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaLogin) GetNode() uint64 {
@@ -3579,7 +3680,7 @@ type MetaWebSession struct {
 
 func (x *MetaWebSession) Reset() {
 	*x = MetaWebSession{}
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3692,7 @@ func (x *MetaWebSession) String() string {
 func (*MetaWebSession) ProtoMessage() {}
 
 func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[38]
+	mi := &file_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3705,7 @@ func (x *MetaWebSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWebSession.ProtoReflect.Descriptor instead.
 func (*MetaWebSession) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{38}
+	return file_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaWebSession) GetHash() []byte {
@@ -3675,7 +3776,7 @@ type MetaSecretKey struct {
 
 func (x *MetaSecretKey) Reset() {
 	*x = MetaSecretKey{}
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +3788,7 @@ func (x *MetaSecretKey) String() string {
 func (*MetaSecretKey) ProtoMessage() {}
 
 func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[39]
+	mi := &file_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +3801,7 @@ func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
 func (*MetaSecretKey) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{39}
+	return file_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaSecretKey) GetId() uint64 {
@@ -3738,7 +3839,7 @@ type MetaSecret struct {
 
 func (x *MetaSecret) Reset() {
 	*x = MetaSecret{}
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3750,7 +3851,7 @@ func (x *MetaSecret) String() string {
 func (*MetaSecret) ProtoMessage() {}
 
 func (x *MetaSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[40]
+	mi := &file_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3763,7 +3864,7 @@ func (x *MetaSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
 func (*MetaSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{40}
+	return file_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetaSecret) GetName() string {
@@ -3813,7 +3914,7 @@ type MetaPutSecret struct {
 
 func (x *MetaPutSecret) Reset() {
 	*x = MetaPutSecret{}
-	mi := &file_meta_proto_msgTypes[41]
+	mi := &file_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3825,7 +3926,7 @@ func (x *MetaPutSecret) String() string {
 func (*MetaPutSecret) ProtoMessage() {}
 
 func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[41]
+	mi := &file_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3838,7 +3939,7 @@ func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
 func (*MetaPutSecret) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{41}
+	return file_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MetaPutSecret) GetSecret() *MetaSecret {
@@ -3867,7 +3968,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xf2\f\n" +
+	"meta.proto\x12\rdc.command.v1\"\xb7\r\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
 	"\n" +
@@ -3901,7 +4002,8 @@ const file_meta_proto_rawDesc = "" +
 	"\vleave_trash\x18= \x01(\v2\x1d.dc.command.v1.MetaLeaveTrashH\x00R\n" +
 	"leaveTrash\x12=\n" +
 	"\n" +
-	"left_trash\x18> \x01(\v2\x1c.dc.command.v1.MetaLeftTrashH\x00R\tleftTrash\x12@\n" +
+	"left_trash\x18> \x01(\v2\x1c.dc.command.v1.MetaLeftTrashH\x00R\tleftTrash\x12C\n" +
+	"\frevoke_token\x18K \x01(\v2\x1e.dc.command.v1.MetaRevokeTokenH\x00R\vrevokeToken\x12@\n" +
 	"\vend_restore\x18Z \x01(\v2\x1d.dc.command.v1.MetaEndRestoreH\x00R\n" +
 	"endRestore\x12C\n" +
 	"\fset_replicas\x18d \x01(\v2\x1e.dc.command.v1.MetaSetReplicasH\x00R\vsetReplicasB\x04\n" +
@@ -3920,17 +4022,22 @@ const file_meta_proto_rawDesc = "" +
 	"\x06format\x18\x14 \x01(\tR\x06format\x121\n" +
 	"\x04auth\x182 \x01(\v2\x1d.dc.command.v1.MetaChangeAuthR\x04auth\"&\n" +
 	"\fMetaFinalize\x12\x16\n" +
-	"\x06format\x18\x01 \x01(\tR\x06format\"\xeb\x01\n" +
+	"\x06format\x18\x01 \x01(\tR\x06format\"\xb8\x02\n" +
 	"\rMetaMintToken\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
 	"\x06worker\x182 \x01(\bR\x06worker\x12@\n" +
-	"\x06labels\x183 \x03(\v2(.dc.command.v1.MetaMintToken.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x183 \x03(\v2(.dc.command.v1.MetaMintToken.LabelsEntryR\x06labels\x12\x19\n" +
+	"\x05maker\x18< \x01(\rH\x00R\x05maker\x88\x01\x01\x12&\n" +
+	"\x0fif_auth_version\x18= \x01(\x04R\rifAuthVersion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
+	"\x06_maker\"!\n" +
+	"\x0fMetaRevokeToken\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x8d\x01\n" +
 	"\tMetaAdmit\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x19\n" +
 	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\x12\x12\n" +
@@ -4060,7 +4167,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fSTATE_ACTIVE\x10\x01\x12\x11\n" +
-	"\rSTATE_REMOVED\x10\x02\"\xfe\x01\n" +
+	"\rSTATE_REMOVED\x10\x02\"\xbd\x02\n" +
 	"\tMetaToken\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12\x12\n" +
@@ -4068,10 +4175,13 @@ const file_meta_proto_rawDesc = "" +
 	"\bkey_hash\x18\x03 \x01(\fR\akeyHash\x12\x12\n" +
 	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
 	"\x06worker\x182 \x01(\bR\x06worker\x12<\n" +
-	"\x06labels\x183 \x03(\v2$.dc.command.v1.MetaToken.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x183 \x03(\v2$.dc.command.v1.MetaToken.LabelsEntryR\x06labels\x12\x19\n" +
+	"\x05maker\x18< \x01(\rH\x00R\x05maker\x88\x01\x01\x12\x18\n" +
+	"\arevoked\x18= \x01(\bR\arevoked\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb2\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
+	"\x06_maker\"\xb2\x02\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4181,7 +4291,7 @@ const file_meta_proto_rawDesc = "" +
 	"\r_max_priority\"=\n" +
 	"\rMetaUserGroup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"\x97\x02\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\xc1\x02\n" +
 	"\x0eMetaChangeAuth\x12\x1d\n" +
 	"\n" +
 	"if_version\x18\x01 \x01(\x04R\tifVersion\x12+\n" +
@@ -4190,7 +4300,8 @@ const file_meta_proto_rawDesc = "" +
 	"\fdelete_users\x18\x04 \x03(\tR\vdeleteUsers\x12;\n" +
 	"\n" +
 	"put_groups\x18\x05 \x03(\v2\x1c.dc.command.v1.MetaUserGroupR\tputGroups\x12#\n" +
-	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xb0\x03\n" +
+	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\x12(\n" +
+	"\x10revoke_tokens_of\x18\a \x03(\rR\x0erevokeTokensOf\"\xb0\x03\n" +
 	"\tMetaLogin\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
 	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12\x12\n" +
@@ -4248,7 +4359,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
@@ -4258,106 +4369,108 @@ var file_meta_proto_goTypes = []any{
 	(*MetaInit)(nil),             // 5: dc.command.v1.MetaInit
 	(*MetaFinalize)(nil),         // 6: dc.command.v1.MetaFinalize
 	(*MetaMintToken)(nil),        // 7: dc.command.v1.MetaMintToken
-	(*MetaAdmit)(nil),            // 8: dc.command.v1.MetaAdmit
-	(*MetaRegister)(nil),         // 9: dc.command.v1.MetaRegister
-	(*MetaSetNode)(nil),          // 10: dc.command.v1.MetaSetNode
-	(*MetaRemoveNode)(nil),       // 11: dc.command.v1.MetaRemoveNode
-	(*MetaRecordKey)(nil),        // 12: dc.command.v1.MetaRecordKey
-	(*MetaBeginRotation)(nil),    // 13: dc.command.v1.MetaBeginRotation
-	(*MetaAdvanceRotation)(nil),  // 14: dc.command.v1.MetaAdvanceRotation
-	(*MetaPlace)(nil),            // 15: dc.command.v1.MetaPlace
-	(*MetaGroupStarted)(nil),     // 16: dc.command.v1.MetaGroupStarted
-	(*MetaCreateDescriptor)(nil), // 17: dc.command.v1.MetaCreateDescriptor
-	(*MetaMarkDropping)(nil),     // 18: dc.command.v1.MetaMarkDropping
-	(*MetaRemoveDescriptor)(nil), // 19: dc.command.v1.MetaRemoveDescriptor
-	(*MetaSetPerm)(nil),          // 20: dc.command.v1.MetaSetPerm
-	(*MetaResult)(nil),           // 21: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 22: dc.command.v1.MetaCluster
-	(*MetaAuthority)(nil),        // 23: dc.command.v1.MetaAuthority
-	(*MetaNode)(nil),             // 24: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 25: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 26: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 27: dc.command.v1.MetaDescriptor
-	(*MetaTrash)(nil),            // 28: dc.command.v1.MetaTrash
-	(*MetaEnterTrash)(nil),       // 29: dc.command.v1.MetaEnterTrash
-	(*MetaLeaveTrash)(nil),       // 30: dc.command.v1.MetaLeaveTrash
-	(*MetaLeftTrash)(nil),        // 31: dc.command.v1.MetaLeftTrash
-	(*MetaAuth)(nil),             // 32: dc.command.v1.MetaAuth
-	(*MetaIdentity)(nil),         // 33: dc.command.v1.MetaIdentity
-	(*MetaProtocol)(nil),         // 34: dc.command.v1.MetaProtocol
-	(*MetaCredential)(nil),       // 35: dc.command.v1.MetaCredential
-	(*MetaUser)(nil),             // 36: dc.command.v1.MetaUser
-	(*MetaUserGroup)(nil),        // 37: dc.command.v1.MetaUserGroup
-	(*MetaChangeAuth)(nil),       // 38: dc.command.v1.MetaChangeAuth
-	(*MetaLogin)(nil),            // 39: dc.command.v1.MetaLogin
-	(*MetaWebSession)(nil),       // 40: dc.command.v1.MetaWebSession
-	(*MetaSecretKey)(nil),        // 41: dc.command.v1.MetaSecretKey
-	(*MetaSecret)(nil),           // 42: dc.command.v1.MetaSecret
-	(*MetaPutSecret)(nil),        // 43: dc.command.v1.MetaPutSecret
-	nil,                          // 44: dc.command.v1.MetaMintToken.LabelsEntry
-	nil,                          // 45: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 46: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 47: dc.command.v1.MetaNode.LabelsEntry
-	nil,                          // 48: dc.command.v1.MetaToken.LabelsEntry
+	(*MetaRevokeToken)(nil),      // 8: dc.command.v1.MetaRevokeToken
+	(*MetaAdmit)(nil),            // 9: dc.command.v1.MetaAdmit
+	(*MetaRegister)(nil),         // 10: dc.command.v1.MetaRegister
+	(*MetaSetNode)(nil),          // 11: dc.command.v1.MetaSetNode
+	(*MetaRemoveNode)(nil),       // 12: dc.command.v1.MetaRemoveNode
+	(*MetaRecordKey)(nil),        // 13: dc.command.v1.MetaRecordKey
+	(*MetaBeginRotation)(nil),    // 14: dc.command.v1.MetaBeginRotation
+	(*MetaAdvanceRotation)(nil),  // 15: dc.command.v1.MetaAdvanceRotation
+	(*MetaPlace)(nil),            // 16: dc.command.v1.MetaPlace
+	(*MetaGroupStarted)(nil),     // 17: dc.command.v1.MetaGroupStarted
+	(*MetaCreateDescriptor)(nil), // 18: dc.command.v1.MetaCreateDescriptor
+	(*MetaMarkDropping)(nil),     // 19: dc.command.v1.MetaMarkDropping
+	(*MetaRemoveDescriptor)(nil), // 20: dc.command.v1.MetaRemoveDescriptor
+	(*MetaSetPerm)(nil),          // 21: dc.command.v1.MetaSetPerm
+	(*MetaResult)(nil),           // 22: dc.command.v1.MetaResult
+	(*MetaCluster)(nil),          // 23: dc.command.v1.MetaCluster
+	(*MetaAuthority)(nil),        // 24: dc.command.v1.MetaAuthority
+	(*MetaNode)(nil),             // 25: dc.command.v1.MetaNode
+	(*MetaToken)(nil),            // 26: dc.command.v1.MetaToken
+	(*MetaGroup)(nil),            // 27: dc.command.v1.MetaGroup
+	(*MetaDescriptor)(nil),       // 28: dc.command.v1.MetaDescriptor
+	(*MetaTrash)(nil),            // 29: dc.command.v1.MetaTrash
+	(*MetaEnterTrash)(nil),       // 30: dc.command.v1.MetaEnterTrash
+	(*MetaLeaveTrash)(nil),       // 31: dc.command.v1.MetaLeaveTrash
+	(*MetaLeftTrash)(nil),        // 32: dc.command.v1.MetaLeftTrash
+	(*MetaAuth)(nil),             // 33: dc.command.v1.MetaAuth
+	(*MetaIdentity)(nil),         // 34: dc.command.v1.MetaIdentity
+	(*MetaProtocol)(nil),         // 35: dc.command.v1.MetaProtocol
+	(*MetaCredential)(nil),       // 36: dc.command.v1.MetaCredential
+	(*MetaUser)(nil),             // 37: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 38: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 39: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 40: dc.command.v1.MetaLogin
+	(*MetaWebSession)(nil),       // 41: dc.command.v1.MetaWebSession
+	(*MetaSecretKey)(nil),        // 42: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 43: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 44: dc.command.v1.MetaPutSecret
+	nil,                          // 45: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 46: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 47: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 48: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 49: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
-	12, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
-	13, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
-	14, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
+	13, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
+	14, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
+	15, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
 	5,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
 	7,  // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
-	8,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
-	9,  // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
-	10, // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
-	11, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
-	15, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
-	16, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
-	17, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
-	18, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
-	19, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	26, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
-	20, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
+	9,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
+	10, // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
+	11, // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
+	12, // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
+	16, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
+	17, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
+	18, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
+	19, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
+	20, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
+	27, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	21, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
 	6,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	38, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
-	39, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
-	43, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
-	29, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
-	30, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
-	31, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
-	4,  // 23: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
-	3,  // 24: dc.command.v1.MetaCommand.set_replicas:type_name -> dc.command.v1.MetaSetReplicas
-	24, // 25: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	26, // 26: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	38, // 27: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
-	44, // 28: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
-	45, // 29: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	46, // 30: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	24, // 31: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	26, // 32: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	27, // 33: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	23, // 34: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	41, // 35: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
-	0,  // 36: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
-	1,  // 37: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	47, // 38: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	48, // 39: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
-	28, // 40: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
-	34, // 41: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
-	35, // 42: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
-	35, // 43: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
-	33, // 44: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
-	32, // 45: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
-	36, // 46: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
-	37, // 47: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
-	40, // 48: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
-	33, // 49: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
-	42, // 50: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
-	41, // 51: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	39, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	40, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	44, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	30, // 20: dc.command.v1.MetaCommand.enter_trash:type_name -> dc.command.v1.MetaEnterTrash
+	31, // 21: dc.command.v1.MetaCommand.leave_trash:type_name -> dc.command.v1.MetaLeaveTrash
+	32, // 22: dc.command.v1.MetaCommand.left_trash:type_name -> dc.command.v1.MetaLeftTrash
+	8,  // 23: dc.command.v1.MetaCommand.revoke_token:type_name -> dc.command.v1.MetaRevokeToken
+	4,  // 24: dc.command.v1.MetaCommand.end_restore:type_name -> dc.command.v1.MetaEndRestore
+	3,  // 25: dc.command.v1.MetaCommand.set_replicas:type_name -> dc.command.v1.MetaSetReplicas
+	25, // 26: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	27, // 27: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	39, // 28: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	45, // 29: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	46, // 30: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	47, // 31: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	25, // 32: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	27, // 33: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	28, // 34: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	24, // 35: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	42, // 36: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	0,  // 37: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 38: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	48, // 39: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	49, // 40: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	29, // 41: dc.command.v1.MetaDescriptor.trash:type_name -> dc.command.v1.MetaTrash
+	35, // 42: dc.command.v1.MetaAuth.protocols:type_name -> dc.command.v1.MetaProtocol
+	36, // 43: dc.command.v1.MetaProtocol.anonymous:type_name -> dc.command.v1.MetaCredential
+	36, // 44: dc.command.v1.MetaUser.passwords:type_name -> dc.command.v1.MetaCredential
+	34, // 45: dc.command.v1.MetaUser.identity:type_name -> dc.command.v1.MetaIdentity
+	33, // 46: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	37, // 47: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	38, // 48: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	41, // 49: dc.command.v1.MetaLogin.web:type_name -> dc.command.v1.MetaWebSession
+	34, // 50: dc.command.v1.MetaLogin.identity:type_name -> dc.command.v1.MetaIdentity
+	43, // 51: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	42, // 52: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -4389,21 +4502,24 @@ func file_meta_proto_init() {
 		(*MetaCommand_EnterTrash)(nil),
 		(*MetaCommand_LeaveTrash)(nil),
 		(*MetaCommand_LeftTrash)(nil),
+		(*MetaCommand_RevokeToken)(nil),
 		(*MetaCommand_EndRestore)(nil),
 		(*MetaCommand_SetReplicas)(nil),
 	}
 	file_meta_proto_msgTypes[1].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[8].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[13].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[18].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[34].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[5].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[9].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[14].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[19].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[24].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[35].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

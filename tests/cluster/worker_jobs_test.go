@@ -19,6 +19,7 @@ import (
 
 func init() {
 	rows := map[string]workerAccess{}
+	everyMethod(rows, closed, "dc.v1.Jobs", "Chown", "Dependents")
 	everyMethod(rows, asUser, "dc.v1.Jobs", "Submit", "Check", "Plan", "Control", "Configure", "Get", "List", "Runs",
 		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads", "Volumes", "RemoveVolume", "Images",
 		"Batches")

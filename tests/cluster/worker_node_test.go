@@ -49,6 +49,8 @@ func init() {
 	rows = map[string]workerAccess{}
 	everyMethod(rows, closed, "dc.v1.Authority", "RecordKey", "Rotate")
 	everyMethod(rows, asNode, "dc.v1.Authority", "Sign", "Status")
+	everyMethod(rows, socketOnly, "dc.v1.Admin", "Tokens", "RevokeToken")
+	everyMethod(rows, closed, "dc.v1.Meta", "Tokens", "RevokeToken")
 	everyMethod(rows, closed, "dc.v1.Meta", "NodeChanges", "MintToken", "Admit", "SetNode", "RemoveNode", "MoveGroup",
 		"GroupStarted", "Finalize", "DataGroups")
 	everyMethod(rows, asNode, "dc.v1.Meta", "Register", "Heartbeat", "Watch", "Status", "Finalized")

@@ -58,6 +58,7 @@ type Change struct {
 	Text                 []byte
 	Append, Make, Remove bool
 	DryRun               bool // only say whether it would be accepted
+	Force                bool // remove a user even if jobs are killed by that
 }
 
 // A Statement is what a user signs: that a local uid on a node may act as that user for a time.

@@ -38,6 +38,8 @@ type Rules struct {
 	limits  map[uint32]Limit
 	admins  map[uint32]bool
 
+	hasDisabled bool
+
 	withdrawals map[uint32][]Withdrawal
 
 	rules    []*rule
@@ -65,6 +67,9 @@ func New(enforce bool, rules []Rule, limits map[uint32]Limit) *Rules {
 	r := &Rules{
 		enforce: enforce, limits: limits,
 		admins: map[uint32]bool{}, byUID: map[uint32][]*rule{}, byJob: map[string][]*rule{},
+	}
+	for _, limit := range limits {
+		r.hasDisabled = r.hasDisabled || limit.Disabled
 	}
 	for _, given := range rules {
 		one := &rule{Rule: given, why: given.describe()}
@@ -117,6 +122,9 @@ func Subject(p dc.Principal) uint32 {
 
 // Enforce tells whether the mode is enforce.
 func (r *Rules) Enforce() bool { return r != nil && r.enforce }
+
+// HasDisabled tells whether some user is disabled.
+func (r *Rules) HasDisabled() bool { return r != nil && r.hasDisabled }
 
 // Free tells whether no rule or grant can refuse p anything at or below a path; "" is all of /dc. It says nothing about
 // VerbAdmin, which is refused by default.

@@ -509,6 +509,7 @@ const (
 	Decision_FIRE     Decision_What = 6
 	Decision_THAW     Decision_What = 10 // the freeze that lasts until due_ms
 	Decision_KILL     Decision_What = 11 // its user has lost a right that it has; there are withdrawals only behind the gate of 0.13
+	Decision_RETIRE   Decision_What = 12 // likewise for the earlier version in count, whose tasks are killed; behind the gate of 0.14
 )
 
 // Enum value maps for Decision_What.
@@ -525,6 +526,7 @@ var (
 		6:  "FIRE",
 		10: "THAW",
 		11: "KILL",
+		12: "RETIRE",
 	}
 	Decision_What_value = map[string]int32{
 		"PROMOTE":  0,
@@ -538,6 +540,7 @@ var (
 		"FIRE":     6,
 		"THAW":     10,
 		"KILL":     11,
+		"RETIRE":   12,
 	}
 )
 
@@ -5320,14 +5323,14 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12,\n" +
 	"\x05cause\x18\x04 \x01(\x0e2\x16.dc.work.v1.Task.CauseR\x05cause\x12\x12\n" +
 	"\x04kill\x18\x05 \x01(\bR\x04kill\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xab\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xb7\x02\n" +
 	"\bDecision\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\rR\x04seen\x12-\n" +
 	"\x04what\x18\x03 \x01(\x0e2\x19.dc.work.v1.Decision.WhatR\x04what\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12\x15\n" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x84\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x90\x01\n" +
 	"\x04What\x12\v\n" +
 	"\aPROMOTE\x10\x00\x12\n" +
 	"\n" +
@@ -5342,7 +5345,9 @@ const file_work_proto_rawDesc = "" +
 	"\x04FIRE\x10\x06\x12\b\n" +
 	"\x04THAW\x10\n" +
 	"\x12\b\n" +
-	"\x04KILL\x10\v\"\xeb\x03\n" +
+	"\x04KILL\x10\v\x12\n" +
+	"\n" +
+	"\x06RETIRE\x10\f\"\xeb\x03\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
