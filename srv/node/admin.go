@@ -200,7 +200,7 @@ func leaveTimeToAnswer(ctx context.Context) (context.Context, context.CancelFunc
 }
 
 // ucred is who is at the other end of a unix socket, as the kernel says.
-type ucred struct{ uid uint32 }
+type ucred struct{ uid, pid uint32 }
 
 // AuthType implements credentials.AuthInfo.
 func (ucred) AuthType() string { return "peercred" }
@@ -218,7 +218,7 @@ func (peerCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, c
 // ServerHandshake reads SO_PEERCRED, unix(7).
 func (p peerCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	if p.inProcess {
-		return c, ucred{uint32(os.Geteuid())}, nil
+		return c, ucred{uid: uint32(os.Geteuid())}, nil
 	}
 	u, ok := c.(*net.UnixConn)
 	if !ok {
@@ -236,7 +236,7 @@ func (p peerCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, 
 	if credErr != nil {
 		return nil, nil, credErr
 	}
-	return c, ucred{cred.Uid}, nil
+	return c, ucred{cred.Uid, uint32(cred.Pid)}, nil
 }
 
 // Info implements credentials.TransportCredentials.

@@ -34,6 +34,7 @@ var socketCalls = map[string]socketCall{
 	"/dc.cut.v1.Backup/Blocks":        {quiet: true},
 	"/dc.cut.v1.Backup/ReadBlock":     {quiet: true},
 	"/dc.cut.v1.Backup/Last":          {quiet: true},
+	"/dc.cut.v1.Schedules/Show":       {quiet: true},
 }
 
 // admitToSocket is the one place that says who may do what through the admin socket. Its handlers act as the daemon.
@@ -54,7 +55,13 @@ func (n *Node) admitToSocket(ctx context.Context, method string) error {
 	ownsNode := open && byUID == nil && (who.Via.Anonymous || caller.uid != 0 && !who.Via.Narrowed)
 	name := method[strings.LastIndexByte(method, '.')+1:] // such as "Admin/Token"
 	// The login need not be confirmed, so that an outage of the meta group can be examined and repaired.
-	if d := rules.Decide(who, dc.VerbAdmin, "", false); !d.Allow && !ownsNode {
+	d := rules.Decide(who, dc.VerbAdmin, "", false)
+	if !d.Allow && !ownsNode {
+		if task, ok := n.trees.admitTask(caller, method); ok {
+			who, d.Allow = task, true
+		}
+	}
+	if !d.Allow && !ownsNode {
 		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: d.Why})
 		if open && byUID != nil {
 			return byUID

@@ -60,7 +60,7 @@ func TestWhoMayUseTheAdminSocket(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: ucred{tt.uid}})
+			ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: ucred{uid: tt.uid}})
 			if err := mayAdminister(ctx, tt.method); !errors.Is(err, tt.want) {
 				t.Errorf("got %v, want %v", err, tt.want)
 			}

@@ -137,6 +137,19 @@ func (n *Node) addParts(parts tree.Parts, services, relay grpc.ServiceRegistrar)
 	return addNew(n.trees.http, parts.HTTP)
 }
 
+// admitTask finds the task that a caller of the admin socket belongs to, if a tree lets that task call the method.
+func (t *trees) admitTask(caller ucred, method string) (dc.Principal, bool) {
+	for _, one := range t.opened {
+		if one.AdmitTask == nil {
+			continue
+		}
+		if task, ok := one.AdmitTask(caller.uid, caller.pid, method); ok {
+			return task, true
+		}
+	}
+	return dc.Principal{}, false
+}
+
 func addNew[V any](all, more map[string]V) error {
 	for name := range more {
 		if _, taken := all[name]; taken {

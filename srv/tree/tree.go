@@ -44,6 +44,9 @@ type Parts struct {
 	// RegisterAdmin adds gRPC services to the admin socket, where only administrators may call them. Their
 	// handlers call other nodes as the daemon.
 	RegisterAdmin func(grpc.ServiceRegistrar)
+	// AdmitTask is asked about a local process that the admin socket would refuse. If the process belongs to a task that
+	// may call the method, it returns the principal of that task.
+	AdmitTask func(uid, pid uint32, method string) (dc.Principal, bool)
 	// Guard has the rows of the methods that the tree registers.
 	Guard guard.Table
 	// HTTP are handlers for the web listener, by http.ServeMux pattern. The listener puts the caller's principal into

@@ -4,9 +4,12 @@ import (
 	"context"
 	"path/filepath"
 
+	"missingos/scheduler/driver"
 	"missingos/srv/cut/service"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/backupjob"
 	"missingos/srv/tree"
 )
 
@@ -31,5 +34,20 @@ func (b *set) backupTree() tree.Tree {
 			Register: member.Register, RegisterAdmin: service.NewCoordinator(env, b.data).Register,
 			Run: []tree.Loop{member.Run},
 		}, nil
+	}}
+}
+
+// backupJobsTree lets jobs make backups. It uses the jobs tree, and has no directory.
+func (b *set) backupJobsTree() tree.Tree {
+	return tree.Tree{Name: "backup-jobs", Open: func(env *tree.Env) (tree.Parts, error) {
+		admit := func(uid, pid uint32, method string) (dc.Principal, bool) {
+			t := b.tasks.HostTask(pid, func(t *driver.Task) bool { return t.Owner.Uid == uid && t.Spec != nil })
+			if t == nil {
+				return dc.Principal{}, false
+			}
+			task := dc.Principal{UID: uid, Node: env.Node, PID: pid, Job: t.Job, Via: t.Via}
+			return task, backupjob.MayCall(env.Auth.Rules(), task, t.Spec, method)
+		}
+		return tree.Parts{AdmitTask: admit}, nil
 	}}
 }

@@ -106,6 +106,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.etcdTree(),
 		b.listenersTree(),
 		b.jobsTree(),
+		b.backupJobsTree(),
 		b.svcTree(),
 		b.procTree(),
 		b.logTree(),
