@@ -161,6 +161,8 @@ func (s *Service) deliver(ctx context.Context, source replica.Replica, intent *c
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.proposeOwn(ctx, source, &command.KVSettle{Id: intent.Id, Revision: res.Receipt.Revision})
+	_, err = s.proposeOwn(ctx, source, &command.KVSettle{
+		Id: intent.Id, Revision: res.Receipt.Revision, MarkMoved: s.cfg.Formats.Check(dc.Format014) == nil,
+	})
 	return res.Receipt, err
 }

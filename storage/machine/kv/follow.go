@@ -18,10 +18,13 @@ import (
 // movedToField is the field that the undo record of a rename has beside those of a command.KVRow.
 const movedToField = 15
 
+// otherGroup stands for the new key of a row that was renamed into another group. It is no valid key.
+const otherGroup = "/"
+
 // maxFollowed bounds the renames whose end a Viewer remembers; at the bound it starts again.
 const maxFollowed = 1 << 16
 
-// moveAway stages the removal of a row that a rename puts under another key of this group.
+// moveAway stages the removal of a row that a rename puts under another key of this group, or in otherGroup.
 func (s *stage) moveAway(from, to []byte) {
 	if s.set(from, nil); !s.format013 || s.Record.HistoryMs == 0 {
 		return
@@ -92,7 +95,8 @@ type renameID struct {
 }
 
 // follow returns the row or directory that a key had at a revision, or else got next, as it is now or was last. The
-// Row is nil if there is no such record. A row that has gone to another group counts as it was last in this one.
+// Row is nil if there is no such record. A row that has gone to another group is as it was last in this one, and has
+// the Key otherGroup.
 func (v *Viewer) follow(key []byte, revision uint64) Entry {
 	var renames []renameID
 	end, followed := Entry{Key: key}, *v.followed
@@ -102,6 +106,10 @@ func (v *Viewer) follow(key []byte, revision uint64) Entry {
 			end = Entry{Key: key, Row: u.row}
 		}
 		if u.movedTo == nil {
+			break
+		}
+		if !v.canFollow(u) {
+			end.Key = []byte(otherGroup)
 			break
 		}
 		key, revision = u.movedTo, u.revision
@@ -119,6 +127,15 @@ func (v *Viewer) follow(key []byte, revision uint64) Entry {
 		followed[id] = end
 	}
 	return end
+}
+
+// canFollow tells whether this group knows what has become of a row after a rename.
+func (v *Viewer) canFollow(rename undoRecord) bool {
+	if v.ranges == nil {
+		v.ranges, _ = openTable(v.now, v.today.op, v.table, true) // nil if the table is gone
+	}
+	return string(rename.movedTo) != otherGroup && v.ranges != nil &&
+		v.ranges.RangeAt(v.ranges.Route(rename.movedTo)).Readable()
 }
 
 // endAt is one step of follow: it returns the row as it is now if it still has the key, and else its last undo record.

@@ -206,7 +206,7 @@ func (a applier) settle(c *command.KVSettle) (*command.KVResult, error) {
 	a.tx.Delete(intentKey(c.Id))
 	a.tx.Emit(IntentsChanged{len(Prepared(a.tx)), a.tx.Clock()})
 	if s, err := a.stage("kv.rename", intent.Rename.Table); err == nil {
-		s.settle(intent.Rename.From, c.Revision)
+		s.settle(intent.Rename.From, c.Revision, c.MarkMoved)
 		s.flush()
 	}
 	state := loadState(a.tx)
@@ -220,7 +220,7 @@ func (a applier) settle(c *command.KVSettle) (*command.KVResult, error) {
 }
 
 // settle removes the old name after the revision at which the new one came: history has both for a moment, never neither.
-func (s *stage) settle(from []byte, landed uint64) {
+func (s *stage) settle(from []byte, landed uint64, markMoved bool) {
 	s.Record.Intents--
 	s.amended = true
 	s.tx.Delete(lentKey(s.id, dc.Route(from, false)))
@@ -231,7 +231,11 @@ func (s *stage) settle(from []byte, landed uint64) {
 	s.state.Revision = max(s.state.Revision, landed)
 	s.nextRevision()
 	for _, e := range rows {
-		s.set(e.Key, nil)
+		if markMoved {
+			s.moveAway(e.Key, []byte(otherGroup))
+		} else {
+			s.set(e.Key, nil)
+		}
 	}
 	s.keepParent(from)
 	s.countCommit()

@@ -23,6 +23,7 @@ type Viewer struct {
 	table  uint64
 	caller *command.KVCaller
 	today  *Guard
+	ranges *Table // nil until a rename is followed
 
 	followed *map[renameID]Entry // where renamed rows have ended up; a pointer keeps Viewer comparable
 }
@@ -102,7 +103,12 @@ func (g laterGuard) check(key []byte, named int, want dc.Right) error {
 		return err
 	}
 	end := g.follow(key, g.revision)
-	if !bytes.Equal(end.Key, key) && g.today.reach(end.Key, len(end.Key)+1) != nil {
+	if string(end.Key) == otherGroup {
+		if end.Row.Uid != g.caller.Uid {
+			return dc.Errorf(dc.Denied, g.dirs.op, shorten(key),
+				"it was renamed into another group, so only its owner (uid %d) may read its past", end.Row.Uid)
+		}
+	} else if !bytes.Equal(end.Key, key) && g.today.reach(end.Key, len(end.Key)+1) != nil {
 		return dc.Errorf(dc.Denied, g.dirs.op, shorten(key),
 			"it was moved to a directory that uid %d may not search", g.caller.Uid)
 	}
