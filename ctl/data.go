@@ -7,10 +7,14 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"missingos/srv/dc/retry"
 	"missingos/srv/dc/units"
 	"missingos/srv/dcpb"
 	"missingos/srv/doctor"
 )
+
+// blockCountWait is how long `dcctl data status` waits for a new count.
+const blockCountWait = 3 * time.Second
 
 func dataCommands() []*Command {
 	return endingWithin(printGrace, append([]*Command{
@@ -19,11 +23,12 @@ func dataCommands() []*Command {
 			Short: "show the health of the blocks of /dc/data, and repairs in progress",
 			Long: "Shows how many good copies the blocks have, the repair queue with its rate and remaining " +
 				"time, and what each node stores. The leader of the data group counts the blocks once an hour, and " +
-				"whenever a node joins, dies, drains or returns; `counted` says when it last did. For automatic " +
-				"rebalancing see `dcctl data planner`.",
+				"whenever a node joins, dies, drains or returns; `counted` says when it last did. If blocks have " +
+				"changed since, the command waits up to 3 s for a new count, and otherwise says `out of date`. " +
+				"For automatic rebalancing see `dcctl data planner`.",
 			Example: "dcctl data status\nwatch dcctl data status",
 			Exits: ", 3 some blocks have too few copies or a restore is unfinished, " +
-				"4 some blocks have no copy on a node that is up",
+				"4 some blocks have no copy on a node that is up, 5 the blocks have not been counted yet",
 			Run: runDataStatus,
 		},
 		dataCheckCommand(), dataRollbackCommand(),
@@ -42,7 +47,7 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 			fmt.Fprintf(env.Stderr, "dcctl: warning: %s. %s\n", f.Text, f.Advice)
 			restoring = true
 		}
-		st, err = c.DataStatus(ctx, &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}})
+		st, err = awaitBlockCount(ctx, env, c)
 		return err
 	})
 	if err != nil {
@@ -60,8 +65,31 @@ func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		return exitError(4)
 	case few(st) > 0 || restoring:
 		return exitError(3)
+	case !hasCount(st):
+		return exitError(5)
 	}
 	return nil
+}
+
+// awaitBlockCount asks until the count is that of the present, for up to blockCountWait. Asking
+// makes the leaders count, unless that takes them long.
+func awaitBlockCount(ctx context.Context, env *Env, c dcpb.AdminClient) (*dcpb.DataCareReply, error) {
+	defer env.showLine("")
+	request := &dcpb.AdminDataStatusRequest{Header: &dcpb.Header{}}
+	st, err := c.DataStatus(ctx, request)
+	for end := time.Now().Add(blockCountWait); err == nil && (st.Outdated || st.CountedMs == 0); {
+		if time.Now().After(end) || !retry.Sleep(ctx, blockCountWait/10) {
+			break
+		}
+		env.showLine("counting the blocks...")
+		st, err = c.DataStatus(ctx, request)
+	}
+	return st, err
+}
+
+// hasCount is false also for an old count of no blocks, which says nothing about those that there are now.
+func hasCount(st *dcpb.DataCareReply) bool {
+	return st.CountedMs != 0 && (st.Blocks > 0 || !st.Outdated)
 }
 
 // few counts the blocks with fewer copies than they should have.
@@ -75,11 +103,14 @@ func few(st *dcpb.DataCareReply) uint64 {
 
 func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
-	if st.CountedMs == 0 {
+	ago, size := max(time.Since(time.UnixMilli(st.CountedMs)).Round(time.Second), 0), sizeText(float64(st.Bytes))
+	switch {
+	case !hasCount(st):
 		fmt.Fprintln(t, "blocks\tbeing counted")
-	} else {
-		ago := time.Since(time.UnixMilli(st.CountedMs)).Round(time.Second)
-		fmt.Fprintf(t, "blocks\t%d, %s, counted %s ago\n", st.Blocks, sizeText(float64(st.Bytes)), max(ago, 0))
+	case st.Outdated:
+		fmt.Fprintf(t, "blocks\tout of date; there were %d, %s, counted %s ago\n", st.Blocks, size, ago)
+	default:
+		fmt.Fprintf(t, "blocks\t%d, %s, counted %s ago\n", st.Blocks, size, ago)
 	}
 	// What is wrong in the groups that have counted is told while others have not.
 	for _, c := range st.Copies {
@@ -87,7 +118,7 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 			fmt.Fprintf(t, "with %d copies\t%d, too few\n", c.Copies, c.Blocks)
 		} else if few > 0 {
 			fmt.Fprintf(t, "with %d copies\t%d, too few for %d\n", c.Copies, c.Blocks, few)
-		} else if st.CountedMs != 0 {
+		} else if hasCount(st) {
 			fmt.Fprintf(t, "with %d copies\t%d\n", c.Copies, c.Blocks)
 		}
 	}

@@ -72,6 +72,7 @@ const (
 	maxQueued    = 65536 // blocks of one class; walks wait for room, and the next scan finds what else does not fit
 	maxLostNamed = 16
 	countFresh   = 30 * time.Second
+	countQuick   = time.Second // a count that takes less is repeated for somebody who looks, if blocks have changed
 	rateOver     = 10 * time.Second
 	balanceEvery = 30
 	hearWithin   = 15 * time.Second // after it began, a leader expects nodes to be heard from
@@ -106,6 +107,7 @@ type Manager struct {
 	polled    map[dc.NodeID]bool // nodes that are asked for their space; only watch uses it
 	balanceAt file.BlockID       // where the search for blocks to move goes on; only scan uses it
 	balancing atomic.Bool
+	changes   atomic.Uint64 // how often a block was added, deleted or moved
 
 	// mu also covers planning, which does no I/O.
 	mu         sync.Mutex
@@ -139,6 +141,7 @@ type counts struct {
 	lostBlocks       []file.BlockID
 	wanted           int
 	counted          time.Time
+	changes          uint64 // Manager.changes when the count began
 	countTook        time.Duration
 	done, failed     uint64
 	doneBytes        uint64

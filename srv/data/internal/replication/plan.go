@@ -50,7 +50,7 @@ func (c *Manager) round(ctx context.Context) error {
 	c.mu.Lock()
 	c.scanning, c.recount, c.dueAt = true, false, time.Now().Add(roundEvery)
 	c.mu.Unlock()
-	n, began := counts{copies: map[copyCount]uint64{}, wanted: c.wanted()}, time.Now()
+	n, began := counts{copies: map[copyCount]uint64{}, wanted: c.wanted(), changes: c.changes.Load()}, time.Now()
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -108,7 +108,7 @@ func (c *Manager) publish(n counts, holds map[dc.NodeID]int64, took time.Duratio
 	c.holds = holds
 	s := &c.status
 	s.blocks, s.bytes, s.copies, s.lost, s.lostBlocks, s.short, s.wanted = n.blocks, n.bytes, n.copies, n.lost, n.lostBlocks, n.short, n.wanted
-	s.counted, s.countTook = time.Now(), took
+	s.counted, s.countTook, s.changes = time.Now(), took, n.changes
 	c.mu.Unlock()
 	c.forgetUnmet()
 	if n.lost > 0 {

@@ -24,8 +24,10 @@ func (c *Manager) Member(n dc.NodeID) Member { return c.view.Load().members[n] }
 func (c *Manager) refresh() {
 	c.mu.Lock()
 	old := !c.status.counted.IsZero() && time.Since(c.status.counted) > max(countFresh, 100*c.status.countTook)
+	quick := !c.status.counted.IsZero() && c.status.countTook < countQuick
+	wanted := !c.scanning && (old || quick && c.status.changes != c.changes.Load())
 	c.mu.Unlock()
-	if old {
+	if wanted {
 		c.Recheck()
 	}
 }
@@ -46,6 +48,7 @@ func (c *Manager) tell() *dcpb.DataCareReply {
 	}
 	if !s.counted.IsZero() {
 		out.CountedMs = s.counted.UnixMilli()
+		out.Outdated = s.changes != c.changes.Load() || c.scanning || !time.Now().Before(c.dueAt)
 	}
 	out.Copies = s.byCopies(c.view.Load().staying)
 	for _, id := range s.lostBlocks {
