@@ -11,6 +11,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -27,7 +28,8 @@ func clusterCommands() []*Command {
 			Short: "show nodes, groups, leaders, replica health and disk space",
 			Long: "Asks a node of this machine over its admin socket. Without a quorum it shows the last state " +
 				"that the node knew, and says so. It lists running nodes that another node cannot reach or finds " +
-				"very slow, and services and cron jobs that keep failing.\n" +
+				"very slow, and services and cron jobs that keep failing. It ends with the alerts, which do not " +
+				"change the exit status.\n" +
 				"With plain tools: cat /dc/.dc/stat /dc/nodes/*/status",
 			Example: "dcctl status\ndcctl status --json | jq .groups",
 			Exits:   ", 3 no quorum (the last known state is shown), 4 a running node is unreachable or very slow",
@@ -67,7 +69,11 @@ func runStatus(ctx context.Context, env *Env, _ any, args []string) error {
 	if len(args) > 0 {
 		return usagef("status takes no arguments")
 	}
-	st, err := status(ctx, env)
+	var st *dcpb.AdminStatusReply
+	err := env.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+		st, err = statusWithAlerts(ctx, cc)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -78,6 +84,7 @@ func runStatus(ctx context.Context, env *Env, _ any, args []string) error {
 	} else {
 		writeStatus(env.Stdout, st)
 		writeJobProblems(ctx, env, st)
+		writeAlerts(env.Stdout, st)
 	}
 	if st.Stale {
 		fmt.Fprintln(env.Stderr, "dcctl: no quorum: this is the last state that node", st.Node, "knew")

@@ -34,11 +34,13 @@ func doctorCommands() []*Command {
 		Noun:  "doctor",
 		Short: "check the machines and the cluster, and say what to do about each fault",
 		Long: "Has every node check its kernel, FUSE, cgroups, clock, disk and connections to the other nodes, and " +
-			"checks the quorum, versions, certificates and last backup. It needs neither a quorum nor a mount.\n" +
+			"checks the quorum, versions, certificates and last backup. It also shows every alert, and counts a " +
+			"critical one as a problem. It needs neither a quorum nor a mount.\n" +
 			"Without a daemon it checks only this machine, so it can run before `dcd init`. Checking the cluster " +
-			"takes root or the daemon's user.",
+			"takes root or the daemon's user. In mode enforce it takes an administrator's login, except on a full " +
+			"member while there is no quorum.",
 		Example: "dcctl doctor\ndcctl doctor --json | jq '.findings[] | select(.level != \"ok\")'",
-		Exits:   ", 3 there is a problem (warnings alone give 0)",
+		Exits:   ", 3 there is a problem (warnings alone give 0, and a check that could not run gives 1)",
 		Run:     runDoctor,
 	}}
 }
@@ -68,6 +70,9 @@ func runDoctor(ctx context.Context, env *Env, _ any, args []string) error {
 	if slices.ContainsFunc(findings, func(f doctor.Finding) bool { return f.Level == doctor.Problem }) {
 		return exitError(3)
 	}
+	if slices.ContainsFunc(findings, func(f doctor.Finding) bool { return f.Unchecked }) {
+		return exitError(ExitFailed)
+	}
 	return nil
 }
 
@@ -79,7 +84,7 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 		if err != nil {
 			return err
 		}
-		st, err := dcpb.NewAdminClient(cc).Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
+		st, err := statusWithAlerts(ctx, cc)
 		if err != nil {
 			return err
 		}
@@ -92,9 +97,11 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 			findings = append(findings, f)
 		}
 		isThisWorker := func(n *dcpb.AdminNode) bool { return n.Worker && n.Name == st.Node && n.State != "removed" }
-		if !slices.ContainsFunc(st.Nodes, isThisWorker) { // a worker may not ask about backups
+		onWorker := slices.ContainsFunc(st.Nodes, isThisWorker)
+		if !onWorker { // a worker may not ask about backups
 			findings = append(findings, checkBackup(ctx, cc))
 		}
+		findings = append(findings, judgeAlerts(st, onWorker)...)
 		return nil
 	})
 	return findings, err
@@ -117,7 +124,7 @@ func examineNodes(ctx context.Context, cc *grpc.ClientConn) (nodes []*doctorpb.F
 func notChecked(check string, err error) doctor.Finding {
 	return doctor.Finding{
 		Check: check, Level: doctor.Warning, Text: "not checked: " + err.Error(),
-		Advice: "Try again when the rest is well.",
+		Advice: "Try again when the rest is well.", Unchecked: true,
 	}
 }
 
@@ -130,6 +137,9 @@ func checkCertificates(ctx context.Context, env *Env) (findings []doctor.Finding
 		findings = append(findings, doctor.Finding{
 			Check: "certificates", Level: doctor.Warning, Text: text, Advice: "See `dcctl cert status`.",
 		})
+	}
+	if st.Stale {
+		return append(findings, notChecked("certificates", errors.New("those of other nodes need a quorum")))
 	}
 	if findings == nil {
 		return []doctor.Finding{{Check: "certificates", Level: doctor.OK, Text: "none is about to expire"}}
@@ -163,9 +173,11 @@ func examineAlone(env *Env, reason error) []doctor.Finding {
 		daemon.Level, daemon.Text = doctor.Warning, "this user may not examine the cluster"
 		daemon.Advice = "Run `dcctl doctor` as root, or as the user of the daemon. In mode enforce, log in as an " +
 			"administrator first."
+		daemon.Unchecked = true
 		return []doctor.Finding{daemon}
 	case errors.Is(reason, dc.Unsupported):
 		daemon.Level, daemon.Advice = doctor.Warning, "Restart the daemon, so that it runs the installed version."
+		daemon.Unchecked = true
 	case errors.Is(reason, dc.Unavailable):
 		daemon.Advice = "Read its log, and restart it if it still does not answer: journalctl -u dcd"
 	case slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == "cluster.json" }):
@@ -187,7 +199,9 @@ func writeFindings(w io.Writer, findings []doctor.Finding) {
 		fmt.Fprintf(w, "%-7s  %-12s  %s\n", level, check, strings.ReplaceAll(text, "\n", " "))
 	}
 	for len(findings) > 0 {
-		count := slices.IndexFunc(findings, func(f doctor.Finding) bool { return f.Check != findings[0].Check })
+		count := slices.IndexFunc(findings, func(f doctor.Finding) bool {
+			return f.Check != findings[0].Check || f.Alert != findings[0].Alert
+		})
 		if count < 0 {
 			count = len(findings)
 		}

@@ -3,7 +3,6 @@ package ctl
 import (
 	"context"
 	"flag"
-	"os"
 	"path/filepath"
 	"strings"
 )
@@ -15,7 +14,8 @@ func metricsCommands() []*Command {
 		{
 			Noun:  "alerts",
 			Short: "show what is wrong now, and what to do about it",
-			Long: "Prints a line for each alert, and nothing when all is well. It needs no quorum.\n" +
+			Long: "Prints a line for each alert, and nothing when all is well. It needs neither a quorum nor a " +
+				"mount. `dcctl status`, `dcctl doctor` and the web page show the same alerts.\n" +
 				"With plain tools: cat /dc/metrics/alerts",
 			Example: "dcctl alerts\ndcctl alerts --json | jq -r .action",
 			Exits:   ", 3 something is wrong",
@@ -39,31 +39,6 @@ func metricsCommands() []*Command {
 			Run: runMetrics,
 		},
 	}
-}
-
-func runAlerts(_ context.Context, env *Env, _ any, args []string) error {
-	if len(args) > 0 {
-		return usagef("alerts takes no arguments")
-	}
-	mount, err := env.mount()
-	if err != nil {
-		return err
-	}
-	name, missing := "metrics/alerts", "#"
-	if env.JSON {
-		name, missing = "metrics/alerts.json", `{"missing"`
-	}
-	text, err := os.ReadFile(filepath.Join(mount, name))
-	if err != nil {
-		return err
-	}
-	if _, err := env.Stdout.Write(text); err != nil {
-		return err
-	}
-	if len(text) > 0 && !strings.HasPrefix(string(text), missing) { // nodes of an older release alone are no alert
-		return exitError(3)
-	}
-	return nil
 }
 
 func runMetrics(_ context.Context, env *Env, opts any, args []string) error {

@@ -85,6 +85,14 @@ func alertsFile(key string, m Metrics, format func([]metrics.Alert, []string) []
 	}})
 }
 
+// FormatAlerts returns the content of the file alerts, or of alerts.json.
+func FormatAlerts(alerts []metrics.Alert, missing []string, asJSON bool) []byte {
+	if asJSON {
+		return alertsJSON(alerts, missing)
+	}
+	return alertsText(alerts, missing)
+}
+
 func alertsText(alerts []metrics.Alert, missing []string) (text []byte) {
 	for _, a := range alerts {
 		text = fmt.Appendf(text, "%s %s %s: %s -- %s\n", a.Severity, a.Name, a.Subject, a.Problem, a.Action)

@@ -27,6 +27,10 @@ type Finding struct {
 	Nodes  []string `json:"nodes,omitempty"` // empty if it is about the whole cluster
 	Text   string   `json:"text"`
 	Advice string   `json:"advice,omitempty"`
+	// Alert is the name of the alert that the finding shows, if any.
+	Alert string `json:"alert,omitempty"`
+	// Unchecked says that the check could not run, so it has not passed.
+	Unchecked bool `json:"unchecked,omitempty"`
 }
 
 // The thresholds of the checks.

@@ -108,6 +108,8 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 		o.add(blocksLost, float64(g.blocks.Lost), st.Name)
 		o.add(blocksQueued, float64(g.blocks.Queued), st.Name)
 		ob.checkBlocks(o, st.Name, g.blocks, ob.env.Map().UnfinishedRestore())
+	} else if st.Kind == dc.KindData {
+		ob.raise(o, settleTime, notChecked(st.Name, "its leader does not report the health of the blocks", ob.env.Name))
 	}
 	for _, j := range g.jobs {
 		o.add(jobDesired, float64(j.Count), j.Name)

@@ -58,7 +58,7 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 		_, _ = v.s.observe(ctx)
 		last = v.s.observed.Load()
 	}
-	reply := &dcpb.MetricsAlertsReply{Alerts: last.alerts}
+	reply := &dcpb.MetricsAlertsReply{Alerts: v.s.alertsOf(last)}
 	if req.BuiltInOnly {
 		reply.Pending = last.pending
 	}

@@ -16,6 +16,7 @@ import (
 type socketCall struct {
 	public   bool // every local user may call it, without a login
 	onWorker bool
+	inOutage bool // see [Node.examinesOutage]
 	quiet    bool // it changes nothing, or continues a call that was audited
 }
 
@@ -25,11 +26,13 @@ var socketCalls = map[string]socketCall{
 	dcpb.Authority_Status_FullMethodName: {public: true},
 	dcpb.Admin_DataGroups_FullMethodName: {quiet: true},
 	dcpb.Disks_List_FullMethodName:       {quiet: true},
+	dcpb.Usage_Report_FullMethodName:     {quiet: true},
 	dcpb.Upgrade_Describe_FullMethodName: {onWorker: true, quiet: true},
 	dcpb.Upgrade_Restart_FullMethodName:  {onWorker: true},
 
 	// These belong to trees, whose packages the node does not import.
-	"/dc.doctor.v1.Doctor/ExamineAll": {onWorker: true, quiet: true},
+	"/dc.doctor.v1.Doctor/ExamineAll": {onWorker: true, inOutage: true, quiet: true},
+	"/dc.doctor.v1.Doctor/Alerts":     {public: true}, // see [Node.healthReader]
 	"/dc.cut.v1.Backup/Rows":          {quiet: true},
 	"/dc.cut.v1.Backup/Blocks":        {quiet: true},
 	"/dc.cut.v1.Backup/ReadBlock":     {quiet: true},
@@ -59,6 +62,8 @@ func (n *Node) admitToSocket(ctx context.Context, method string) error {
 	if !d.Allow && !ownsNode {
 		if task, ok := n.trees.admitTask(caller, method); ok {
 			who, d.Allow = task, true
+		} else if call.inOutage {
+			d.Allow = n.examinesOutage(ctx)
 		}
 	}
 	if !d.Allow && !ownsNode {

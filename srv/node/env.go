@@ -30,7 +30,7 @@ func (n *Node) newEnv() *tree.Env {
 		Formats: n.formats(), Format012: n.formats().Gate(dc.Format012), Format013: n.formats().Gate(dc.Format013),
 		Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
 		Authorize: n.auth.Authorize, Auth: n.auth, Audit: n.trees.audit,
-		Client: n.client, Meta: n.meta,
+		Client: n.client, Meta: n.meta, HealthReader: n.healthReader,
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},
 		Directory: members, Replicas: replicasView{n},
 		Map: n.directory.snapshot, Writable: n.directory.takers, ReportedLinks: n.links.reported,

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"context"
 	"log/slog"
 	"net/http"
 	"time"
@@ -64,6 +65,9 @@ type Env struct {
 	VersionsKnown func() bool
 	// Authorize is the check that a request handler begins with.
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+	// HealthReader says as whom a handler of the admin socket reads a file that shows the cluster's health. That is its
+	// caller, or the daemon if root on a full member cannot log in for lack of a quorum. It may call the leader of meta.
+	HealthReader func(ctx context.Context, path string) (dc.Principal, error)
 	// Auth is this node's copy of the policy and of its logins.
 	Auth *cache.Cache
 	// Standing tells for whom another node may speak. It may call the leaders of meta and jobs.

@@ -74,7 +74,7 @@ func TestWebPage(t *testing.T) {
 	b.WaitText("unclosed left parenthesis")
 
 	dcctl("local", "kill", "3")
-	show("", "health-one-down", "1 node is down", "No answer from n3", "node-down")
+	show("", "health-one-down", "1 down", "No answer from n3", "node-down")
 	show("jobs", "jobs-one-down", "markup")
 	dcctl("local", "kill", "2")
 	show("", "health-no-quorum", "No quorum", "No answer from n2, n3")

@@ -10,11 +10,13 @@ import (
 
 	"google.golang.org/grpc"
 
+	"missingos/fs/metricsfs"
 	"missingos/scheduler/driver"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/doctor"
 	"missingos/srv/doctor/doctorpb"
+	"missingos/srv/metrics"
 	"missingos/srv/rpc"
 	"missingos/srv/tree"
 )
@@ -34,6 +36,8 @@ type Service struct {
 	Tasks *driver.Driver // nil if the node runs no tasks
 	// OpenWeb says that the node has a web listener that serves callers who have not signed in.
 	OpenWeb bool
+	// Metrics has the alerts.
+	Metrics metrics.Reader
 }
 
 // Register adds what other nodes call.
@@ -63,6 +67,23 @@ func (s *Service) ExamineAll(_ *doctorpb.ExamineRequest, out doctorpb.Doctor_Exa
 		}
 	}
 	return nil
+}
+
+// Alerts implements doctorpb.DoctorServer. Every local user may call it, and gets what the file would show.
+func (s *Service) Alerts(ctx context.Context, req *doctorpb.AlertsRequest) (*doctorpb.AlertsReply, error) {
+	if s.Metrics == nil {
+		return s.UnimplementedDoctorServer.Alerts(ctx, req)
+	}
+	path := "metrics/alerts"
+	if req.Json {
+		path += ".json"
+	}
+	who, err := s.Env.HealthReader(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	alerts, missing, err := s.Metrics.Alerts(dc.WithPrincipal(ctx, who))
+	return &doctorpb.AlertsReply{Text: metricsfs.FormatAlerts(alerts, missing, req.Json)}, err
 }
 
 // Examine implements doctorpb.NodeServer.

@@ -78,7 +78,7 @@ func Data(sources Sources) http.Handler {
 	p := &page{Sources: sources, status: newStatusCache()}
 	mux := http.NewServeMux()
 	mux.Handle("GET /ui/session", serveJSON(p.session))
-	mux.Handle("GET /ui/health", serveJSON(p.health))
+	mux.Handle("GET /ui/health", serveJSON(p.overview))
 	mux.Handle("GET /ui/nodes", serveJSON(p.nodes))
 	mux.Handle("GET /ui/node", serveJSON(p.node))
 	mux.Handle("GET /ui/jobs", serveJSON(p.jobs))

@@ -1,7 +1,7 @@
 // The first view: is anything wrong?
 
 import { address, badge, el, empty, link, meter, missingNotice, notice } from './dom.js';
-import { bytes, count, plural, someOf } from './format.js';
+import { bytes, count, someOf } from './format.js';
 import { panel } from './panel.js';
 import { clusterPlots, plotGrid } from './plots.js';
 
@@ -15,33 +15,13 @@ export function healthView() {
   ];
 }
 
-function verdict(h) {
-  const down = h.states.down ?? 0;
-  if (!h.quorum) {
-    return ['bad', 'No quorum', 'No leader answers this node. Processes, plots, logs and traces still come from ' +
-      'the nodes that it can reach.'];
-  }
-  if (h.leaderless) {
-    return ['bad', `${plural(h.leaderless, 'group has', 'groups have')} no leader`,
-      'Requests for their data wait or fail.'];
-  }
-  if (down) return ['warn', `${plural(down, 'node is', 'nodes are')} down`, 'Every group still has a leader.'];
-  if (h.whole < h.groups) {
-    return ['warn', `${plural(h.groups - h.whole, 'group has', 'groups have')} a replica that is not up to date`,
-      'Every group has a leader.'];
-  }
-  const absent = h.nodes - (h.states.up ?? 0);
-  if (absent > 0) return ['warn', `${plural(absent, 'node is', 'nodes are')} not up`, 'Every group has a leader.'];
-  return ['good', 'All nodes are up', 'Every group has a leader, and its replicas are up to date.'];
-}
-
 function tile(name, value, detail, href) {
   return el(href ? 'a.tile' : 'div.tile', { href },
     el('span.muted', name), el('strong', value), el('span.muted', detail));
 }
 
 function summary(h) {
-  const [tone, title, text] = verdict(h);
+  const { tone, title, text } = h.banner;
   const others = Object.entries(h.states).filter(([state]) => state !== 'up').map(([s, n]) => `${count(n)} ${s}`);
   const used = h.diskTotal - h.diskFree;
   return el('div.summary',
