@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"net/netip"
@@ -55,49 +54,14 @@ func checkAdvertise(address string) error {
 }
 
 // advertised is the address that other nodes dial to reach a listener. That is listen itself, unless it stands for all
-// interfaces. last is the node's previous address, if any, and peers are addresses of other nodes.
-func advertised(listen, last string, peers []string) string {
+// interfaces. peers are addresses of other nodes.
+func advertised(listen string, peers []string) string {
 	host, port, err := net.SplitHostPort(listen)
 	if err != nil || host != "" && !net.ParseIP(host).IsUnspecified() {
 		return listen
 	}
-	previous, _ := netip.ParseAddrPort(last)
-	ip := chooseIP(previous.Addr(), interfaceIPs(), func() netip.Addr { return sourceIP(peers) })
+	ip := chooseIP(netip.Addr{}, interfaceIPs(), func() netip.Addr { return sourceIP(peers) }).ip
 	return net.JoinHostPort(ip.String(), port)
-}
-
-// chooseIP picks this machine's address. It never asks for the host name, which /etc/hosts may map to 127.0.1.1.
-func chooseIP(previous netip.Addr, own []netip.Addr, source func() netip.Addr) netip.Addr {
-	if slices.Contains(own, previous) {
-		return previous
-	}
-	if ip := source(); ip.IsValid() {
-		return ip
-	}
-	if len(own) > 0 {
-		return own[max(0, slices.IndexFunc(own, netip.Addr.Is4))]
-	}
-	return cmp.Or(previous, netip.AddrFrom4([4]byte{127, 0, 0, 1})) // the network may not be up yet
-}
-
-// interfaceIPs lists the global addresses of the interfaces that are up, those with a carrier first.
-func interfaceIPs() []netip.Addr {
-	var running, others []netip.Addr
-	interfaces, _ := net.Interfaces() // on failure, the machine counts as having none
-	for _, i := range interfaces {
-		addrs, _ := i.Addrs()
-		for _, a := range addrs {
-			p, err := netip.ParsePrefix(a.String())
-			switch {
-			case err != nil || !p.Addr().IsGlobalUnicast() || i.Flags&net.FlagUp == 0:
-			case i.Flags&net.FlagRunning != 0:
-				running = append(running, p.Addr())
-			default:
-				others = append(others, p.Addr())
-			}
-		}
-	}
-	return append(running, others...)
 }
 
 // sourceIP is the address from which the kernel would connect to one of peers, or the zero value. It is a loopback
@@ -127,16 +91,24 @@ func withPortOf(listen string, bound net.Addr) string {
 	return net.JoinHostPort(host, port)
 }
 
-// chooseAddress gives the address that this run advertises.
-func (n *Node) chooseAddress(bound net.Addr) string {
-	if n.cfg.Advertise != "" {
-		return n.cfg.Advertise
+// chooseAddresses sets the address that this run advertises, and the one that tasks listen on. The advertised host may
+// not be of this machine: it can be the outside of a NAT, or a name that /etc/hosts maps to 127.0.1.1.
+func (n *Node) chooseAddresses(bound net.Addr) {
+	listener, _ := netip.ParseAddrPort(bound.String())
+	everywhere := listener.Addr().IsUnspecified()
+	n.ownIP, n.onHost = ipChoice{listener.Addr(), settled}, bound.String()
+	if everywhere {
+		n.ownIP = n.chooseOwnIP(n.previousIP())
+		n.onHost = netip.AddrPortFrom(n.ownIP.ip, listener.Port()).String()
 	}
-	listen := withPortOf(n.cfg.Listen, bound)
-	if n.cfg.Listener != nil || n.knownByIP(bound.String()) {
-		listen = bound.String()
+	switch {
+	case n.cfg.Advertise != "":
+		n.address = n.cfg.Advertise
+	case everywhere || n.cfg.Listener != nil || n.knownByIP(bound.String()):
+		n.address = n.onHost
+	default:
+		n.address = withPortOf(n.cfg.Listen, bound)
 	}
-	return advertised(listen, n.directory.recorded(n.id.Node), n.otherAddresses())
 }
 
 // knownByIP tells whether this node keeps advertising the address that it is bound to, although --listen may be a name.
@@ -148,32 +120,6 @@ func (n *Node) knownByIP(bound string) bool {
 	}
 	saved, _ := loadStored(n.cfg.Dir) // fill has checked it
 	return saved.Listen == n.cfg.Listen || !dc.KnowsFormat(rec.Version, format012)
-}
-
-// localAddress is the node's port at an IP address of this machine, for tasks to listen on. The advertised host may not
-// be one: it can be the outside of a NAT, or a name that /etc/hosts maps to 127.0.1.1.
-func (n *Node) localAddress(bound net.Addr) string {
-	listener, _ := netip.ParseAddrPort(bound.String())
-	if !listener.Addr().IsUnspecified() {
-		return bound.String()
-	}
-	if n.cfg.Advertise == "" {
-		return n.address
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), routeTimeout)
-	defer cancel()
-	host, _, _ := net.SplitHostPort(n.address)
-	named, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // only the other nodes must be able to resolve it
-	own := interfaceIPs()
-	ip := chooseIP(netip.Addr{}, own, func() netip.Addr {
-		for _, ip := range named {
-			if slices.Contains(own, ip.Unmap()) {
-				return ip.Unmap()
-			}
-		}
-		return sourceIP(n.otherAddresses())
-	})
-	return netip.AddrPortFrom(ip, listener.Port()).String()
 }
 
 func (n *Node) otherAddresses() []string { return slices.Concat(n.cfg.Peers, n.metaAddresses()) }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
@@ -52,15 +53,38 @@ func TestChooseIP(t *testing.T) {
 		{"only IPv6", "", "fd00::2", "", "fd00::2"},
 		{"the network is not up yet", "10.0.0.2", "", "", "10.0.0.2"},
 		{"no network", "", "", "", "127.0.0.1"},
+		{"a bridge does not stay", "172.17.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.2"},
+		{"the others are behind the bridge", "172.17.0.1", "10.0.0.2", "172.17.0.1", "172.17.0.1"},
 	} {
-		var own []netip.Addr
+		own := machineIPs{bridges: []netip.Addr{parse("172.17.0.1")}}
 		for s := range strings.FieldsSeq(test.own) {
-			own = append(own, parse(s))
+			own.external = append(own.external, parse(s))
 		}
-		got := chooseIP(parse(test.previous), own, func() netip.Addr { return parse(test.source) })
+		got := chooseIP(parse(test.previous), own, func() netip.Addr { return parse(test.source) }).ip
 		if got.String() != test.want {
 			t.Errorf("%s: got %s, want %s", test.name, got, test.want)
 		}
+	}
+}
+
+func TestAProvisionalAddressGivesWayOnlyToABetterOne(t *testing.T) {
+	a, b := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
+	for _, test := range []struct {
+		present, next ipChoice
+		moves         bool
+	}{
+		{ipChoice{a, guessed}, ipChoice{a, settled}, false},
+		{ipChoice{a, guessed}, ipChoice{b, firstOwn}, true},
+		{ipChoice{a, firstOwn}, ipChoice{a, routed}, false},
+		{ipChoice{a, routed}, ipChoice{b, firstOwn}, false},
+		{ipChoice{a, routed}, ipChoice{b, routed}, true},
+		{ipChoice{a, routed}, ipChoice{b, settled}, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			if _, moves := awaitBetterIP(t.Context(), test.present, func() ipChoice { return test.next }); moves != test.moves {
+				t.Errorf("%+v: moves is %v", test, moves)
+			}
+		})
 	}
 }
 
@@ -79,7 +103,8 @@ func TestAnUpgradeDoesNotTurnAnAddressIntoAName(t *testing.T) {
 		}
 		m := &dcpb.MetaMap{Nodes: []*dcpb.MetaMapNode{{Id: 1, Address: test.recorded, Version: test.version}}}
 		n.directory = newDirectory(1, n.cfg.Dir, m, slog.New(slog.DiscardHandler))
-		if got := n.chooseAddress(net.TCPAddrFromAddrPort(netip.MustParseAddrPort(ip))); got != test.want {
+		n.chooseAddresses(net.TCPAddrFromAddrPort(netip.MustParseAddrPort(ip)))
+		if got := n.address; got != test.want {
 			t.Errorf("%s: got %s, want %s", test.name, got, test.want)
 		}
 	}

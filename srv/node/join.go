@@ -82,7 +82,7 @@ func (s Setup) initAs(format string) (_ *pki.Identity, address string, _ error) 
 	if err != nil {
 		return nil, "", err
 	}
-	address = cmp.Or(config.Advertise, advertised(config.Listen, "", nil))
+	address = cmp.Or(config.Advertise, advertised(config.Listen, nil))
 	id, err := createCluster(s.Dir, 1, s.Name, address, format, config, s.Enforce)
 	return id, address, err
 }
@@ -215,7 +215,7 @@ func (s Setup) askToJoin(
 		listen, bound = withPortOf(listen, lis.Addr()), lis.Addr().String()
 	}
 	if req.Address = config.Advertise; req.Address == "" {
-		req.Address = advertised(listen, "", t.Addresses)
+		req.Address = advertised(listen, t.Addresses)
 	}
 	if meta.IsLoopback(req.Address) { // the leader checks this too, unless it runs 0.11
 		if err := meta.AllowLoopback(ctx, req.Address, t.Addresses); err != nil {

@@ -39,6 +39,7 @@ type Node struct {
 	id      *pki.Identity
 	address string // that others reach this node by
 	onHost  string // the same, but with an IP address of this machine
+	ownIP   ipChoice
 	log     *slog.Logger
 
 	lock      *dirLock
@@ -158,8 +159,7 @@ func (n *Node) open() (net.Listener, error) {
 		}
 	}
 	n.closes(closeFiles, "listener", func(context.Context) error { _ = lis.Close(); return nil })
-	n.address = n.chooseAddress(lis.Addr())
-	n.onHost = n.localAddress(lis.Addr())
+	n.chooseAddresses(lis.Addr())
 	n.metrics, n.spans = newMetrics(), span.NewRecorder()
 	n.local = rpc.NewLocal()
 	n.local.Log = n.log
@@ -237,6 +237,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 		return err
 	}
 	n.saveAddresses()
+	n.watchAddress(ctx)
 	n.loops.Go(func() { n.findNodes(ctx) })
 	n.loops.Go(func() { n.watchRollback(ctx) })
 	if err := n.openReplicas(); err != nil {

@@ -33,14 +33,14 @@ func TestConfigReportsAllProblemsAtOnce(t *testing.T) {
 
 func TestAdvertisedAddress(t *testing.T) {
 	for _, fixed := range []string{"10.0.0.1:7770", "host.example:7770", "127.0.0.1:1"} {
-		if got := advertised(fixed, "", nil); got != fixed {
+		if got := advertised(fixed, nil); got != fixed {
 			t.Errorf("%s became %s", fixed, got)
 		}
 	}
 	for _, any := range []string{":7770", "0.0.0.0:7770", "[::]:7770"} {
-		host, port, err := net.SplitHostPort(advertised(any, "", nil))
+		host, port, err := net.SplitHostPort(advertised(any, nil))
 		if ip := net.ParseIP(host); err != nil || port != "7770" || ip == nil || ip.IsUnspecified() {
-			t.Errorf("%s became %s", any, advertised(any, "", nil))
+			t.Errorf("%s became %s", any, advertised(any, nil))
 		}
 	}
 }

@@ -107,17 +107,27 @@ func (s *daemonServer) reloadOn(signals <-chan os.Signal) (stop func()) {
 				return
 			case <-signals:
 			}
-			if version, err := s.checkInstalled(ctx); err == nil {
-				s.n.log.Info("restarting", "installed", version)
-				s.restarting.Store(true)
-				s.n.end(ErrReexec)
+			if s.reload(ctx) {
 				return
-			} else if ctx.Err() == nil {
-				s.n.log.Error("cannot reload, so the node keeps running", "err", err)
 			}
 		}
 	})
 	return stop
+}
+
+// reload ends the node with ErrReexec, unless the installed binary cannot take over.
+func (s *daemonServer) reload(ctx context.Context) bool {
+	version, err := s.checkInstalled(ctx)
+	if err != nil {
+		if ctx.Err() == nil {
+			s.n.log.Error("cannot reload, so the node keeps running", "err", err)
+		}
+		return false
+	}
+	s.n.log.Info("restarting", "installed", version)
+	s.restarting.Store(true)
+	s.n.end(ErrReexec)
+	return true
 }
 
 func (s *daemonServer) checkInstalled(ctx context.Context) (version string, err error) {

@@ -76,7 +76,7 @@ func (r *Restoring) BlocksDir() string { return builtin.BlocksDir(r.stage) }
 
 // Address is what other nodes will dial.
 func (r *Restoring) Address() string {
-	return cmp.Or(r.config.Advertise, advertised(r.config.Listen, "", nil))
+	return cmp.Or(r.config.Advertise, advertised(r.config.Listen, nil))
 }
 
 // Found creates a cluster and its first node as [Setup.Init] does. It returns the encoded first command of meta, which
