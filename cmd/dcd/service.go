@@ -40,6 +40,12 @@ func runService(signalled context.Context, delegated bool, cfg node.Config) (err
 		return runNode(signalled, cfg)
 	}
 	warn(systemd.Status("opening " + cfg.Dir))
+	// Only a machine that has become a node starts the unit at boot, so its disk is late. Nothing is written to the
+	// mount point, and the unit tries again.
+	if !pki.Exists(cfg.Dir) && systemd.Enabled() {
+		return fmt.Errorf("%s holds no node: mount its disk, or run `dcd init` or `dcd join` if this machine is new",
+			cfg.Dir)
+	}
 	cfg.Report = func(status string) { warn(systemd.Ready(status)) }
 	defer context.AfterFunc(signalled, func() { warn(systemd.Stopping("stopping")) })()
 	err = runNode(signalled, cfg)

@@ -55,6 +55,20 @@ func TestTheSettingsFileAndTheHelpHaveEveryFlagOfRun(t *testing.T) {
 	}
 }
 
+func TestAnEnabledUnitIsRestartedUntilItsDiskIsMounted(t *testing.T) {
+	bin, mountPoint := t.TempDir(), t.TempDir()
+	if err := os.WriteFile(filepath.Join(bin, "systemctl"), []byte("#!/bin/sh\n[ $3 = is-enabled ]\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin)
+	t.Setenv("NOTIFY_SOCKET", filepath.Join(bin, "n"))
+	var said strings.Builder
+	status := run([]string{"run", "--dir", filepath.Join(mountPoint, "dc")}, io.Discard, &said)
+	if made, _ := os.ReadDir(mountPoint); status != 1 || len(made) > 0 || !strings.Contains(said.String(), "its disk") {
+		t.Errorf("status %d, made %v, said %s", status, made, &said)
+	}
+}
+
 func TestAServiceManagerIsToldWhenARestartCannotHelp(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "n")
 	manager, err := net.ListenPacket("unixgram", socket)
@@ -63,6 +77,7 @@ func TestAServiceManagerIsToldWhenARestartCannotHelp(t *testing.T) {
 	}
 	defer manager.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
+	t.Setenv("PATH", "") // the unit of this machine may be enabled
 	for _, flag := range []string{"--no-mount", "--reserve=lots"} {
 		if status := run([]string{"run", "--dir", t.TempDir(), flag}, io.Discard, io.Discard); status != 78 {
 			t.Errorf("%s: status %d, want 78", flag, status)

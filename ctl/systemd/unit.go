@@ -110,6 +110,14 @@ func Stops() bool {
 	return hasStopJob(jobs)
 }
 
+// Enabled tells whether the unit starts at boot.
+func Enabled() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	defer cancel()
+	_, err := systemctl(ctx, "is-enabled", UnitName)
+	return err == nil
+}
+
 // hasStopJob reads the output of `systemctl list-jobs`, whose columns are the job, the unit, the type and the state.
 func hasStopJob(jobs string) bool {
 	for line := range strings.Lines(jobs) {
