@@ -108,6 +108,9 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	_ = t.Flush()
 	fmt.Fprintln(w)
 	writeGroups(w, st)
+	if t := st.Tolerance; t != nil {
+		fmt.Fprintf(w, "\nFurther node failures that the cluster survives: %d (%s)\n", t.GetFailures(), t.Reason)
+	}
 	writeLinks(w, st)
 	writeNotices(w, st)
 	if f, unfinished := doctor.JudgeRestore(st); unfinished {

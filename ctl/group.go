@@ -60,6 +60,7 @@ func groupCommands() []*Command {
 			},
 			Run: runGroupMove,
 		},
+		groupReplicasCommand(),
 	}
 }
 
@@ -161,7 +162,7 @@ func writeGroup(w io.Writer, g *dcpb.AdminGroup, st *dcpb.AdminStatusReply) {
 		if r.Node == g.Leader {
 			role = "leader"
 		}
-		labels := nodeIn(st, fmt.Sprintf("n%d", r.Node)).GetLabels()
+		labels := nodeWithID(st, r.Node).GetLabels()
 		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", name(r.Node), role, health(r, name), r.Applied, r.Lag, dash(labels["zone"]), dash(labels["rack"]))
 	}
 	_ = t.Flush()

@@ -8,6 +8,8 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"missingos/srv/dc"
+	"missingos/srv/dc/noderef"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 )
@@ -42,23 +44,7 @@ func nodeCommands() []*Command {
 				"if too few nodes would remain for the replicas of some group. `dcctl data status` shows the "+
 				"progress of the blocks. To remove a node that has died, use `dcctl node rm`.",
 			&dcpb.AdminDrainRequest{Drain: true, Decommission: true}),
-		{
-			Noun: "node", Verb: "rm", Args: "NODE",
-			Short: "remove a node from the cluster permanently",
-			Long: "The node's replicas are recreated on other nodes at once, and its certificate is refused from " +
-				"now on. Data that only this node held is lost. With three replicas of everything and a majority " +
-				"up, nothing is lost. To bring the machine back, empty its data directory and join it again.",
-			Example: "dcctl node rm third",
-			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
-				if len(args) != 1 {
-					return usagef("node rm needs one node")
-				}
-				return env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
-					_, err := c.Remove(ctx, &dcpb.AdminRemoveRequest{Header: &dcpb.Header{}, Node: args[0]})
-					return err
-				})
-			},
-		},
+		nodeRemoveCommand(),
 	}
 }
 
@@ -114,9 +100,11 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 	for {
 		st, err := status(ctx, env)
 		if err == nil && !st.Stale {
-			n := nodeIn(st, name)
+			n, err := findNode(st, name)
 			switch {
-			case n == nil || n.State == "removed":
+			case err != nil:
+				return err
+			case n.State == "removed":
 				if !decommission {
 					return fmt.Errorf("node %s has been removed", name)
 				}
@@ -147,16 +135,16 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 	}
 }
 
-func nodeIn(st *dcpb.AdminStatusReply, name string) *dcpb.AdminNode {
-	var found *dcpb.AdminNode
-	for _, n := range st.GetNodes() {
-		if n.Name == name || fmt.Sprintf("n%d", n.Id) == name {
-			if found == nil || n.State != "removed" {
-				found = n
-			}
-		}
-	}
-	return found
+func findNode(st *dcpb.AdminStatusReply, ref string) (*dcpb.AdminNode, error) {
+	return noderef.Find(ref, st.GetNodes(), func(n *dcpb.AdminNode) noderef.Node {
+		return noderef.Node{ID: dc.NodeID(n.Id), Name: n.Name, Removed: n.State == "removed"}
+	})
+}
+
+// nodeWithID returns nil if there is none.
+func nodeWithID(st *dcpb.AdminStatusReply, id uint64) *dcpb.AdminNode {
+	n, _ := findNode(st, noderef.ID(dc.NodeID(id)))
+	return n
 }
 
 // groupsOn tells whether a group still counts a node among its members.
@@ -173,8 +161,8 @@ func groupsOn(st *dcpb.AdminStatusReply, id uint64) bool {
 
 // reasonsFor collects what groups say of a node by name.
 func reasonsFor(st *dcpb.AdminStatusReply, name string) []string {
-	n := nodeIn(st, name)
-	if n == nil {
+	n, err := findNode(st, name)
+	if err != nil {
 		return nil
 	}
 	var all []string

@@ -120,7 +120,10 @@ func (r *restart) plan(ctx context.Context, args []string) ([]*dcpb.AdminNode, e
 	}
 	switch ownNode := nodes[own : own+1]; {
 	case !r.rolling:
-		n := nodeIn(st, args[0])
+		n, err := findNode(st, args[0])
+		if errors.Is(err, dc.Invalid) {
+			return nil, err
+		}
 		if n == nil || n.State == "removed" {
 			return nil, fmt.Errorf("there is no node %q (see `dcctl node ls`)", args[0])
 		}
@@ -176,7 +179,7 @@ func (r *restart) node(ctx context.Context, n *dcpb.AdminNode) (restarted, error
 	if err != nil {
 		return restarted{}, err
 	}
-	now := nodeIn(st, dc.NodeID(n.Id).String())
+	now := nodeWithID(st, n.Id)
 	return restarted{
 		n.Name, n.Version, now.GetVersion(),
 		time.Since(began).Round(100 * time.Millisecond).Seconds(),

@@ -3,7 +3,6 @@ package ctl
 import (
 	"fmt"
 
-	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 )
 
@@ -61,7 +60,7 @@ const (
 
 // waitsFor takes the next status and says what is missing, or "".
 func (r *recovery) waitsFor(st *dcpb.AdminStatusReply) string {
-	n := nodeIn(st, dc.NodeID(r.node).String())
+	n := nodeWithID(st, r.node)
 	if st.Stale || n == nil {
 		return "the meta group has no quorum"
 	}

@@ -12,6 +12,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/noderef"
 )
 
 // Cluster is what the room needs of the meta group; client.Meta has it.
@@ -29,7 +30,13 @@ type Cluster interface {
 	RemoveNode(ctx context.Context, node string) error
 }
 
-var _ Cluster = (*client.Meta)(nil)
+// A forcer is a Cluster that can also remove a node without the checks.
+type forcer interface {
+	Cluster
+	ForceRemoveNode(ctx context.Context, node string) error
+}
+
+var _ forcer = (*client.Meta)(nil)
 
 const (
 	key     = "nodes"
@@ -51,10 +58,11 @@ func (r *room) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if strings.HasPrefix(name, ".") { // no node is called that: do not ask the leader
 		return nil, dc.Errorf(dc.NotFound, "lookup", key+"/"+name, "")
 	}
-	if _, err := r.cluster.Node(ctx, name); err != nil {
+	n, err := r.cluster.Node(ctx, name)
+	if err != nil {
 		return nil, err
 	}
-	return r.node(name), nil
+	return r.node(name, noderef.Name(n.ID, name)), nil
 }
 
 func (r *room) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
@@ -69,8 +77,8 @@ func (r *room) List(ctx context.Context, after string, limit int) ([]synth.DirEn
 	return list, nil
 }
 
-// node is the directory of one machine.
-func (r *room) node(name string) synth.Dir {
+// node is the directory of one machine. Commands name it by ref, since name may be the id of another.
+func (r *room) node(name, ref string) synth.Dir {
 	base := key + "/" + name
 	status := func(ctx context.Context) ([]synth.Pair, error) {
 		n, err := r.cluster.Node(ctx, name)
@@ -81,7 +89,7 @@ func (r *room) node(name string) synth.Dir {
 	}
 	ctl := synth.Ctl(base+"/ctl", synth.CtlSpec{
 		Attr: synth.Attr{Mode: ctlMode}, AdminPath: base + "/ctl",
-		Commands: r.commands(name),
+		Commands: r.commands(name, ref),
 		Settings: func(ctx context.Context) ([]byte, error) {
 			n, err := r.cluster.Node(ctx, name)
 			if err != nil {
@@ -93,13 +101,13 @@ func (r *room) node(name string) synth.Dir {
 	return synth.Static(base, append(synth.StatusFiles("status", base+"/status", status), synth.Named{Name: "ctl", Node: ctl})...)
 }
 
-func (r *room) commands(name string) []synth.Command {
+func (r *room) commands(name, ref string) []synth.Command {
 	drain := func(on bool) func(context.Context, []string) error {
 		return func(ctx context.Context, args []string) error {
 			if len(args) > 0 {
 				return dc.Errorf(dc.Invalid, "", "", "the command takes no arguments")
 			}
-			return r.cluster.Drain(ctx, name, on)
+			return r.cluster.Drain(ctx, ref, on)
 		}
 	}
 	return []synth.Command{
@@ -109,7 +117,7 @@ func (r *room) commands(name string) []synth.Command {
 			if len(args) > 0 {
 				return dc.Errorf(dc.Invalid, "", "", "the command takes no arguments")
 			}
-			return r.cluster.Decommission(ctx, name)
+			return r.cluster.Decommission(ctx, ref)
 		}},
 		{Name: "label", Usage: "KEY=VALUE ... (an empty VALUE removes the label)", Do: func(ctx context.Context, args []string) error {
 			labels := make(map[string]string)
@@ -129,13 +137,19 @@ func (r *room) commands(name string) []synth.Command {
 			if len(labels) == 0 {
 				return dc.Errorf(dc.Invalid, "", "", "no label given")
 			}
-			return r.cluster.Label(ctx, name, labels)
+			return r.cluster.Label(ctx, ref, labels)
 		}},
-		{Name: "rm", Usage: name, Do: func(ctx context.Context, args []string) error {
-			if len(args) > 1 || len(args) == 1 && args[0] != name {
-				return dc.Errorf(dc.Invalid, "", "", "this file controls the node %s; give that name or none", name)
+		{Name: "rm", Usage: "[" + name + "] [force]", Do: func(ctx context.Context, args []string) error {
+			if len(args) > 0 && args[0] == name {
+				args = args[1:]
 			}
-			return r.cluster.RemoveNode(ctx, name)
+			if len(args) == 0 {
+				return r.cluster.RemoveNode(ctx, ref)
+			}
+			if f, ok := r.cluster.(forcer); ok && len(args) == 1 && args[0] == "force" {
+				return f.ForceRemoveNode(ctx, ref)
+			}
+			return dc.Errorf(dc.Invalid, "", "", "this file controls the node %s; give that name or none", name)
 		}},
 	}
 }

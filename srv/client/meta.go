@@ -176,14 +176,6 @@ func (m *Meta) setNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) error 
 	})
 }
 
-// RemoveNode takes a node out of the cluster for ever.
-func (m *Meta) RemoveNode(ctx context.Context, node string) error {
-	return m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewMetaClient(cc).RemoveNode(ctx, &dcpb.MetaRemoveNodeRequest{Header: h, Node: node})
-		return err
-	})
-}
-
 // MintToken stores the hash of a join token's secret and tells when it expires.
 func (m *Meta) MintToken(ctx context.Context, hash []byte, life time.Duration) (expires time.Time, err error) {
 	return m.MintTokenFor(ctx, hash, life, 0)

@@ -139,9 +139,28 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 		return nil, dc.Errorf(dc.Unsupported, "data status", "", "the replication manager is not running on this node")
 	}
 	if q.Lost {
-		c.Recheck()
+		c.HearLoss()
 	}
 	out := c.Status(!q.NoRecount)
 	out.Leader = uint64(rpc.Principal(q.Header).Node)
 	return out, nil
+}
+
+// LastCopy looks for a block that would be lost with a node.
+func (s *Service) LastCopy(ctx context.Context, q *dcpb.DataLastCopyRequest) (*dcpb.DataLastCopyReply, error) {
+	c, err := s.caring("find last copies", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if c == nil {
+		return nil, dc.Errorf(dc.Unsupported, "find last copies", "", "the replication manager is not running on this node")
+	}
+	return c.LastCopy(ctx, dc.NodeID(q.Node), dc.ConvertIDs[dc.NodeID](q.Unusable))
+}
+
+func (s *Service) missingCopies(g dc.GroupID) int {
+	if t := s.leaders.Of(g); t != nil && t.care != nil {
+		return t.care.MissingCopies()
+	}
+	return 0
 }

@@ -136,6 +136,8 @@ func (s *Service) Kind() replica.Kind {
 		Applying:   s.applying,
 		WriteAfter: replica.WriteSoon,
 		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterDataServer(r, s) },
+
+		MissingCopies: s.missingCopies,
 	}
 }
 

@@ -23,6 +23,9 @@ type view struct {
 	nodes  []viewNode // by id
 	groups []viewGroup
 
+	replicas      int // that a new group should have
+	fixedReplicas int // as an administrator has set; 0: automatic
+
 	faultyFrom map[dc.NodeID][]dc.NodeID // for a node, those that cannot reach it or find it slow
 	outdated   map[dc.NodeID]bool        // nodes whose last heartbeat claims a group that they have lost
 

@@ -58,7 +58,7 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 		if slices.ContainsFunc(v.groups, func(g viewGroup) bool { return g.name == name }) {
 			continue
 		}
-		g := &command.MetaGroup{Name: name, Kind: kind, Want: replicasWanted, Nodes: []uint64{node}, Bootstrap: node}
+		g := &command.MetaGroup{Name: name, Kind: kind, Want: uint32(v.replicas), Nodes: []uint64{node}, Bootstrap: node}
 		if _, err := t.do(ctx, t.replica.NewID(), &command.MetaCommand{Op: &command.MetaCommand_AddGroup{AddGroup: g}}); err != nil {
 			return nil, err
 		}

@@ -166,7 +166,7 @@ func TestANodeViewFollowsEveryStateOfANode(t *testing.T) {
 		want.Up, want.Dead, want.HasStore, want.Store = true, false, false, file.Store{}
 		expect("back, without a report of its store", nil, time.Second)
 		want.Up, want.Removed = false, true
-		expect("removed", m.RemoveNode(t.Context(), "node8"), time.Second)
+		expect("removed", m.ForceRemoveNode(t.Context(), "node8"), time.Second)
 
 		f.replica.Resign()
 		f.replica.Lead()

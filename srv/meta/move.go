@@ -2,6 +2,7 @@ package meta
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -9,7 +10,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
-	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -20,13 +20,10 @@ func (s *Service) MoveGroup(ctx context.Context, req *dcpb.MetaMoveGroupRequest)
 	if err != nil {
 		return nil, err
 	}
-	rec, err := s.hub.read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
+	v, err := s.currentView(ctx, t)
 	if err != nil {
 		return nil, err
 	}
-	t.mu.Lock()
-	v := s.viewLocked(t, rec)
-	t.mu.Unlock()
 	op, err := v.moveGroup(req)
 	if err != nil {
 		return nil, err
@@ -87,9 +84,9 @@ func (v *view) moveGroup(req *dcpb.MetaMoveGroupRequest) (*command.MetaPlace, er
 
 // exchange gives the nodes of a group after one replica has moved.
 func (v *view) exchange(g viewGroup, req *dcpb.MetaMoveGroupRequest) ([]dc.NodeID, error) {
-	from, ok := v.nodeNamed(req.From)
-	if !ok {
-		return nil, dc.Errorf(dc.NotFound, "move group", g.name, "there is no node %s (see `dcctl node ls`)", req.From)
+	from, err := v.nodeNamed(g, req.From)
+	if err != nil {
+		return nil, err
 	}
 	to, err := v.openNode(g, req.To)
 	switch {
@@ -124,10 +121,10 @@ func (v *view) exchange(g viewGroup, req *dcpb.MetaMoveGroupRequest) ([]dc.NodeI
 
 // openNode finds a node that may hold more and lead.
 func (v *view) openNode(g viewGroup, name string) (viewNode, error) {
-	n, ok := v.nodeNamed(name)
+	n, err := v.nodeNamed(g, name)
 	switch {
-	case !ok:
-		return n, dc.Errorf(dc.NotFound, "move group", g.name, "there is no node %s (see `dcctl node ls`)", name)
+	case err != nil:
+		return n, err
 	case n.worker:
 		return n, dc.Errorf(dc.Invalid, "move group", g.name, "%s is a worker, which holds no replicas", n.name)
 	case !n.up:
@@ -149,11 +146,10 @@ func (v *view) groupNamed(name string) (viewGroup, bool) {
 }
 
 // nodeNamed finds a node that has not been removed by name or id.
-func (v *view) nodeNamed(name string) (viewNode, bool) {
-	for _, n := range v.nodes {
-		if !n.removed && (n.name == name || n.id.String() == name) {
-			return n, true
-		}
+func (v *view) nodeNamed(g viewGroup, name string) (viewNode, error) {
+	n, err := v.findNode(name)
+	if n.removed || errors.Is(err, dc.NotFound) {
+		return n, dc.Errorf(dc.NotFound, "move group", g.name, "there is no node %s (see `dcctl node ls`)", name)
 	}
-	return viewNode{}, false
+	return n, err
 }

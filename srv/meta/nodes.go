@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/noderef"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
@@ -130,16 +131,21 @@ func (s *Service) Register(ctx context.Context, req *dcpb.MetaRegisterRequest) (
 
 // SetNode changes a node's marks.
 func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*dcpb.MetaSetNodeReply, error) {
-	t, err := s.admitAdmin("change node", req.Header, "nodes/"+req.Node+"/ctl")
+	t, err := s.admitAdmin("change node", req.Header, "nodes/"+noderef.Bare(req.Node)+"/ctl")
 	if err != nil {
 		return nil, err
 	}
-	id, err := t.nodeNamed(ctx, req.Node)
+	v, err := s.currentView(ctx, t)
 	if err != nil {
 		return nil, err
 	}
+	n, err := v.findNode(req.Node)
+	if err != nil {
+		return nil, err
+	}
+	id := uint64(n.id)
 	if req.GetDecommission() {
-		if err := s.mayDecommission(ctx, t, dc.NodeID(id)); err != nil {
+		if err := t.mayDecommission(v, n.id); err != nil {
 			return nil, err
 		}
 	}
@@ -154,13 +160,8 @@ func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*d
 }
 
 // mayDecommission refuses to begin what cannot end: without enough other nodes for every replica.
-func (s *Service) mayDecommission(ctx context.Context, t *term, id dc.NodeID) error {
-	rec, err := s.hub.read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
-	if err != nil {
-		return err
-	}
+func (t *term) mayDecommission(v *view, id dc.NodeID) error {
 	t.mu.Lock()
-	v := s.viewLocked(t, rec)
 	others := 0
 	for _, n := range v.nodes { // one that this leader has not had the time to hear of counts
 		if n.id != id && n.member() && !n.drain && t.silentLocked(n.id) < downAfter {
@@ -178,37 +179,11 @@ func (s *Service) mayDecommission(ctx context.Context, t *term, id dc.NodeID) er
 	return nil
 }
 
-// RemoveNode takes a node out for ever.
-func (s *Service) RemoveNode(ctx context.Context, req *dcpb.MetaRemoveNodeRequest) (*dcpb.MetaRemoveNodeReply, error) {
-	t, err := s.admitAdmin("remove node", req.Header, "nodes/"+req.Node)
-	if err != nil {
-		return nil, err
-	}
-	id, err := t.nodeNamed(ctx, req.Node)
-	if err != nil {
-		return nil, err
-	}
-	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
-		Op: &command.MetaCommand_RemoveNode{RemoveNode: &command.MetaRemoveNode{Node: id}},
+// findNode gives the node that a person names, which may be a removed one.
+func (v *view) findNode(ref string) (viewNode, error) {
+	return noderef.Find(ref, v.nodes, func(n viewNode) noderef.Node {
+		return noderef.Node{ID: n.id, Name: n.name, Removed: n.removed}
 	})
-	if err != nil {
-		return nil, err
-	}
-	s.cfg.Log.Info("node removed", "node", id, "name", res.Node.Name)
-	t.wake()
-	return &dcpb.MetaRemoveNodeReply{Node: mapNode(res.Node)}, nil
-}
-
-func (t *term) nodeNamed(ctx context.Context, name string) (uint64, error) {
-	var id uint64
-	err := t.replica.View(ctx, func(r storage.Reader) error {
-		n, err := findNode(r, name)
-		if err == nil {
-			id = n.Id
-		}
-		return err
-	})
-	return id, err
 }
 
 // GroupStarted closes the time in which a group may be bootstrapped.

@@ -141,7 +141,7 @@ func TestNodesAreListedPageByPage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, 12)
 		m := f.client(1)
-		if err := m.RemoveNode(t.Context(), "node11"); err != nil {
+		if err := m.ForceRemoveNode(t.Context(), "node11"); err != nil {
 			t.Fatal(err)
 		}
 		pages := map[string]string{"": "[first node10 node12]", "node12": "[node2 node3 node4]", "node9": "[]"}

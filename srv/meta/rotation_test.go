@@ -88,7 +88,7 @@ func (a *authorityTest) after(reports map[dc.NodeID]*dcpb.CertReport) *dcpb.Cert
 
 func TestAReplicaSignsOnlyRecordedKeysOfMembersAndNeedsNoLeader(t *testing.T) {
 	a := newAuthorityTest(t, Config{})
-	a.must(a.client(1).RemoveNode(t.Context(), "third"))
+	a.must(a.client(1).ForceRemoveNode(t.Context(), "third"))
 	a.replica.Resign()
 	if reply, err := a.sign(2, 2, 0); err != nil || len(reply.Certificate) == 0 {
 		t.Errorf("a member got %v, %v", reply, err)
@@ -138,7 +138,7 @@ func TestARotationWaitsForEveryNodeThatIsUpAndSurvivesItsLeaders(t *testing.T) {
 			base = uint64(a.after(nil).Rotation.BeganMs) - 1
 		}
 		a.must(a.recordKey())
-		a.must(a.client(1).RemoveNode(t.Context(), "third"))
+		a.must(a.client(1).ForceRemoveNode(t.Context(), "third"))
 		before := a.after(nil)
 		if !slices.Equal(before.RemovedNodes, []string{"third"}) {
 			t.Errorf("removed nodes: %v", before.RemovedNodes)
@@ -168,7 +168,7 @@ func TestARotationWaitsForEveryNodeThatIsUpAndSurvivesItsLeaders(t *testing.T) {
 		for range 2 * rotationSkipsAfter / time.Second {
 			a.after(reports{1: at(1)})
 		}
-		a.must(a.client(1).RemoveNode(t.Context(), "second"))
+		a.must(a.client(1).ForceRemoveNode(t.Context(), "second"))
 		a.after(reports{1: at(2)})
 		st := a.after(reports{1: at(3)})
 		if st.Rotation != nil || !slices.Equal(st.RemovedNodes, []string{"second"}) {

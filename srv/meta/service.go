@@ -52,6 +52,10 @@ type Config struct {
 	// never emptied.
 	EndTrash func(context.Context, *command.MetaDescriptor) error
 
+	// LastCopies fails with dc.Busy if a removal would lose data outside of the groups, and with dc.Again if it needs
+	// another call to tell. Default: there is none.
+	LastCopies func(context.Context, Removal) error
+
 	// Formats says which commands and fields the cluster may use yet. Default: all.
 	Formats dc.Formats
 	// Format012 restricts Formats further. New code sets only Formats.
@@ -94,6 +98,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Authorize == nil {
 		cfg.Authorize = dc.Authorize
+	}
+	if cfg.LastCopies == nil {
+		cfg.LastCopies = func(context.Context, Removal) error { return nil }
 	}
 	if cfg.IssueTime == nil {
 		cfg.IssueTime = time.Now
@@ -196,25 +203,6 @@ func (t *term) do(ctx context.Context, id dc.RequestID, c *command.MetaCommand) 
 	return res, nil
 }
 
-// findNode reads the node that a person names by name or id. Of several with one name only one can be active.
-func findNode(r storage.Reader, name string) (*command.MetaNode, error) {
-	if id, err := dc.ParseNodeID(name); err == nil {
-		if n, ok := meta.Node(r, id); ok {
-			return n, nil
-		}
-	}
-	var found *command.MetaNode
-	for n := range meta.Nodes(r) {
-		if n.Name == name && (found == nil || n.State == command.MetaNode_STATE_ACTIVE) {
-			found = n
-		}
-	}
-	if found == nil {
-		return nil, dc.Errorf(dc.NotFound, "find node", name, "there is no node of that name (see `dcctl node ls`)")
-	}
-	return found, nil
-}
-
 // BootstrapReplica is what Bootstrap needs of the new meta group.
 type BootstrapReplica interface {
 	Propose(ctx context.Context, id dc.RequestID, body []byte) ([]byte, error)
@@ -246,5 +234,5 @@ func Bootstrap(ctx context.Context, r BootstrapReplica, init *command.MetaInit) 
 	return err
 }
 
-// replicasWanted is how many replicas a group gets when there are nodes for them.
+// replicasWanted is how many replicas a group of a small cluster gets when there are nodes for them.
 const replicasWanted = 3

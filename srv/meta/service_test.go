@@ -178,7 +178,7 @@ func TestGroupsAreRaisedWhenNodesAreHeardOf(t *testing.T) {
 			t.Errorf("node %s is %s with %d bytes, want up, 10", n.Name, n.State, n.TotalBytes)
 		}
 	}
-	if err := m.RemoveNode(t.Context(), "third"); err != nil {
+	if err := m.ForceRemoveNode(t.Context(), "third"); err != nil {
 		t.Fatal(err)
 	}
 	o.watch(t.Context(), t, func(m *dcpb.MetaMap) bool {

@@ -44,6 +44,10 @@ func (s *Service) Status(ctx context.Context, req *dcpb.MetaStatusRequest) (*dcp
 	}
 	if req.NodeLimit == 0 {
 		v.faultyFrom, reply.Links = t.faultyFromLocked(), t.linksLocked(v, s.cfg.Complaints())
+		reply.Tolerance = t.toleranceLocked(v)
+		if req.OnlyTolerance {
+			return reply, nil
+		}
 		for i, g := range v.groups {
 			reply.Groups = append(reply.Groups, s.adminGroupLocked(t, v, held, g, rec.groups[i]))
 		}

@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc/retry"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
+	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -51,7 +52,8 @@ type term struct {
 	woken   chan struct{}        // holds one token when the controller should look at once
 	removed func(dc.NodeID) bool // Config.Removed
 
-	finalizing sync.RWMutex // Finalize holds it from reading the members until its command is decided
+	finalizing sync.RWMutex  // Finalize holds it from reading the members until its command is decided
+	removing   chan struct{} // holds one token from the checks of a removal until its command is decided
 
 	mu         sync.Mutex
 	beats      map[dc.NodeID]*beat
@@ -93,6 +95,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{},
 		moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
 		loads: map[dc.GroupID]toldLoad{}, claims: map[dc.GroupID][]dc.NodeID{}, nodes: newNodeTable(),
+		removing: make(chan struct{}, 1),
 	}
 	s.mu.Lock()
 	s.term = t
@@ -140,6 +143,9 @@ func (t *term) restAfterPass() time.Duration {
 func (s *Service) control(ctx context.Context, t *term) error {
 	v, err := s.look(t)
 	if err != nil {
+		return err
+	}
+	if err := s.adjustReplicas(ctx, t, v); err != nil {
 		return err
 	}
 	for _, p := range v.place() {
@@ -222,6 +228,17 @@ func (s *Service) look(t *term) (*view, error) {
 	return v, nil
 }
 
+// currentView has every command that was answered before.
+func (s *Service) currentView(ctx context.Context, t *term) (*view, error) {
+	rec, err := s.hub.read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
+	if err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return s.viewLocked(t, rec), nil
+}
+
 // viewLocked puts records and heartbeats together.
 func (s *Service) viewLocked(t *term, rec *records) *view {
 	v := s.linklessViewLocked(t, rec)
@@ -245,6 +262,9 @@ func (s *Service) linklessViewLocked(t *term, rec *records) *view {
 	for _, g := range rec.groups {
 		vg := viewGroup{id: dc.GroupID(g.Id), name: g.Name, version: g.Version, want: int(g.Want), pinned: g.Pinned, prefer: dc.NodeID(g.Prefer)}
 		vg.desired = dc.ConvertIDs[dc.NodeID](g.Nodes)
+		if vg.id == dc.MetaGroup {
+			v.replicas, v.fixedReplicas = vg.want, int(g.FixedReplicas)
+		}
 		t.factsLocked(v, &vg)
 		v.groups = append(v.groups, vg)
 	}

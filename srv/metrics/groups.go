@@ -22,8 +22,9 @@ type groupState struct {
 	restUntil time.Time
 
 	content
-	blocks  *dcpb.DataCareReply // of a data group
-	members []tree.Member       // of the meta group
+	blocks    *dcpb.DataCareReply // of a data group
+	members   []tree.Member       // of the meta group
+	tolerance *dcpb.Tolerance     // of the meta group
 }
 
 // replicas observes the groups that this node leads, and checks all of which it has a replica.
@@ -59,7 +60,7 @@ const restLimit = 6
 func (ob *observer) read(ctx context.Context, st tree.ReplicaStatus, g *groupState) {
 	switch read := contentReaders[st.Kind]; {
 	case st.Kind == dc.KindMeta:
-		g.members = ob.env.Directory.Members()
+		g.members, g.tolerance = ob.env.Directory.Members(), ob.tolerance(ctx)
 	case st.Kind == dc.KindData:
 		g.blocks = ob.blockHealth(ctx, st.Group)
 	case read != nil && (!g.read || g.applied != st.Applied):
@@ -93,6 +94,7 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 	o.add(groupEntries, float64(st.Commit), st.Name)
 	o.add(groupTerms, float64(st.Term), st.Name)
 	ob.checkVoters(o, st)
+	ob.checkTolerance(o, g.tolerance, g.members)
 	for _, m := range g.members {
 		if m.Down {
 			o.add(nodeUp, 0, m.Name)

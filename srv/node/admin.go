@@ -42,6 +42,7 @@ func (a *adminServer) Status(ctx context.Context, _ *dcpb.AdminStatusRequest) (*
 	st, err := n.meta.ClusterStatus(ctx)
 	if err == nil {
 		reply.Nodes, reply.Groups, reply.Links = st.Nodes, st.Groups, st.Links
+		reply.Tolerance = st.Tolerance
 		return reply, nil
 	}
 	n.log.Debug("status without meta", "err", err)
@@ -133,6 +134,9 @@ func (a *adminServer) MoveGroup(ctx context.Context, req *dcpb.AdminMoveGroupReq
 
 // Remove takes a node out of the cluster.
 func (a *adminServer) Remove(ctx context.Context, req *dcpb.AdminRemoveRequest) (*dcpb.AdminRemoveReply, error) {
+	if req.Force {
+		return &dcpb.AdminRemoveReply{}, a.n.meta.ForceRemoveNode(ctx, req.Node)
+	}
 	return &dcpb.AdminRemoveReply{}, a.n.meta.RemoveNode(ctx, req.Node)
 }
 

@@ -114,6 +114,9 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 		if m.kind.Load != nil {
 			s.Load = m.kind.Load(m.id)
 		}
+		if m.kind.MissingCopies != nil {
+			s.MissingCopies = uint32(m.kind.MissingCopies(m.id))
+		}
 		s.Members = reportedMembers(st)
 		if c := m.group.Compared(); c != nil {
 			s.ComparedMs = c.At.UnixMilli()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/noderef"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
@@ -134,7 +135,7 @@ func (n *Node) removeExcluded(ctx context.Context, record *recoverypb.Record) (d
 		if rec.Removed || !record.Excludes(rec.Id) {
 			continue
 		}
-		if err := n.meta.RemoveNode(ctx, dc.NodeID(rec.Id).String()); err != nil {
+		if err := n.meta.ForceRemoveNode(ctx, noderef.ID(dc.NodeID(rec.Id))); err != nil {
 			n.log.Debug("remove a lost node", "peer", dc.NodeID(rec.Id).String(), "err", err)
 			return false
 		}

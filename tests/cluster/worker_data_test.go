@@ -38,6 +38,7 @@ func init() {
 		asNode: {"Data/Lock", "Data/KeepLocks", "Data/AwaitRecall", "Data/Leases", "Data/Report"},
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
+			"Data/LastCopy",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors", "Data/Lineage",
 			"Data/SnapshotStep", "Data/Reclaimable",
 			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",

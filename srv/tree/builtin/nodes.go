@@ -22,7 +22,7 @@ func (b *set) nodesTree() tree.Tree {
 			Formats:  env.Gates(),
 			Finalize: finalizeOn{env.Fanout}.step,
 			Node:     env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
-			EndTrash: b.endTrash, Removed: env.Removed,
+			EndTrash: b.endTrash, Removed: env.Removed, LastCopies: b.lastCopies,
 		})
 		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true

@@ -37,9 +37,12 @@ func Restore(e *edit.Editor, init []byte) {
 		c.LastGroup, c.LastDescriptor = old.LastGroup, old.LastDescriptor
 		tx.Set(clusterKey, codec.Encode(c))
 		for _, g := range groups {
-			if dc.GroupID(g.Id) != dc.MetaGroup { // its record stays as a new cluster has it
+			if dc.GroupID(g.Id) != dc.MetaGroup { // its record stays as a new cluster has it, but for the setting
 				g.Nodes, g.Bootstrap, g.Pinned, g.Prefer = []uint64{c.LastNode}, 0, false, 0
 				putGroup(tx, g)
+			} else if own, _ := Group(tx, dc.MetaGroup); g.FixedReplicas != 0 {
+				own.FixedReplicas, own.Want = g.FixedReplicas, g.Want
+				putGroup(tx, own)
 			}
 		}
 	})

@@ -195,6 +195,7 @@ func (c *Manager) Hear(events []any) {
 			continue
 		}
 		c.index.apply(placed)
+		c.searches.hear(placed)
 		c.changes.Add(1)
 		if slices.Contains(placed.Was, uint64(file.InBackup)) && !slices.Contains(placed.Now, uint64(file.InBackup)) {
 			c.Recheck() // a restore has released the block, which now needs its other copies

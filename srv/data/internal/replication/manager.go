@@ -102,6 +102,8 @@ type Manager struct {
 	// groups is how many there are, as of the last page. Each balances its own blocks, as if it had that part of every store.
 	groups atomic.Uint32
 
+	searches searches
+
 	wakeChecker, wakeFinder, wakeScanner, wakeWorker chan struct{}
 
 	polled    map[dc.NodeID]bool // nodes that are asked for their space; only watch uses it
@@ -172,6 +174,7 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
 		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
 		retry: retryFirst, status: counts{copies: map[copyCount]uint64{}, recentAt: time.Now()},
+		searches: searches{byNode: map[dc.NodeID]*search{}},
 	}
 	c.view.Store(&memberView{})
 	return c

@@ -28,6 +28,7 @@ type memberView struct {
 	members map[dc.NodeID]Member // without their stores
 	open    int                  // how many may take blocks
 	staying int                  // how many are neither gone nor draining
+	gone    []dc.NodeID          // dead or removed
 }
 
 // nodeState is what the leader knows of a node's store, and what it has the node do.
@@ -153,6 +154,9 @@ func (c *Manager) setMembersLocked(changed []Member) {
 		}
 		if !m.leaving() {
 			v.staying++
+		}
+		if m.gone() {
+			v.gone = append(v.gone, m.Node)
 		}
 	}
 	before := c.members

@@ -1,0 +1,151 @@
+package replication
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/storage/machine/data"
+)
+
+const (
+	searchFor  = 500 * time.Millisecond // in one call
+	searchKept = time.Minute            // after its last call
+)
+
+// A search looks through the indexed blocks of a node for one that has no other copy.
+type search struct {
+	unusable []dc.NodeID // in order; never changed
+	calledAt time.Time
+	after    file.BlockID
+	checked  uint64
+	done     bool
+	found    string
+}
+
+// searches are those under way, by node. mu also guards their fields.
+type searches struct {
+	mu     sync.Mutex
+	byNode map[dc.NodeID]*search
+}
+
+// LastCopy looks for a block that would be lost with node n, if the copies on unusable nodes do not count. The other
+// holders are asked whether they have theirs. A call works for a moment, and the next one goes on from there.
+func (c *Manager) LastCopy(ctx context.Context, n dc.NodeID, unusable []dc.NodeID) (*dcpb.DataLastCopyReply, error) {
+	members := maps.Clone(c.view.Load().members)
+	if members == nil {
+		return &dcpb.DataLastCopyReply{}, nil
+	}
+	s := c.searches.resume(n, unusable)
+	for id, m := range members { // the caller knows better than the last look
+		m.Up = s.counts(id)
+		members[id] = m
+	}
+	for began, more := time.Now(), true; more && time.Since(began) < searchFor; {
+		var err error
+		if more, err = c.searchPage(ctx, members, n, s); err != nil {
+			return nil, err
+		}
+	}
+	c.searches.mu.Lock()
+	defer c.searches.mu.Unlock()
+	if s.found != "" {
+		delete(c.searches.byNode, n)
+	}
+	return &dcpb.DataLastCopyReply{Done: s.done, Checked: s.checked, Block: s.found}, nil
+}
+
+// searchPage checks the next blocks, and tells whether there may be more to check now.
+func (c *Manager) searchPage(ctx context.Context, members map[dc.NodeID]Member, n dc.NodeID, s *search) (bool, error) {
+	c.searches.mu.Lock()
+	after, done := s.after, s.done
+	c.searches.mu.Unlock()
+	if done {
+		return false, nil
+	}
+	ids, last := c.index.list(n, after, scanPage)
+	var page []held
+	if len(ids) > 0 {
+		var err error
+		if page, err = c.inspect(ctx, members, ids); err != nil {
+			return false, err
+		}
+		after = ids[len(ids)-1]
+	}
+	c.searches.mu.Lock()
+	defer c.searches.mu.Unlock()
+	for _, h := range page {
+		has := slices.Contains(h.Nodes, n) && !slices.Contains(h.bad, n) && !h.deleted
+		if !has || len(drop(h.up, n)) > 0 || file.Restoring(h.Nodes) {
+			continue
+		}
+		if h.unasked != nil {
+			return false, dc.Errorf(dc.Again, "", "", "%v", h.unasked)
+		}
+		s.found, s.done = h.Block.String(), true
+	}
+	s.after, s.checked, s.done = after, s.checked+uint64(len(ids)), s.done || last
+	return len(ids) > 0, nil
+}
+
+// resume gives the search for a node. It begins again if the usable nodes have changed.
+func (all *searches) resume(n dc.NodeID, unusable []dc.NodeID) *search {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	maps.DeleteFunc(all.byNode, func(_ dc.NodeID, s *search) bool { return time.Since(s.calledAt) > searchKept })
+	s := all.byNode[n]
+	if s == nil || !slices.Equal(s.unusable, unusable) {
+		s = &search{unusable: unusable}
+		all.byNode[n] = s
+	}
+	s.calledAt = time.Now()
+	return s
+}
+
+func (s *search) counts(n dc.NodeID) bool {
+	_, unusable := slices.BinarySearch(s.unusable, n)
+	return !unusable
+}
+
+// hear judges a block that is written or moved, since a search may have passed its place.
+func (all *searches) hear(e data.Placed) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, n := range e.Now {
+		s := all.byNode[dc.NodeID(n)]
+		if s != nil && !slices.ContainsFunc(e.Now, func(o uint64) bool { return o != n && s.counts(dc.NodeID(o)) }) {
+			s.found, s.done = e.Block.String(), true
+		}
+	}
+}
+
+// HearLoss takes the report that some node has lost copies, as with a disk.
+func (c *Manager) HearLoss() {
+	c.searches.mu.Lock()
+	clear(c.searches.byNode)
+	c.searches.mu.Unlock()
+	c.Recheck()
+}
+
+// MissingCopies tells how many of the default number of copies the block may lack that lacks most. Copies on nodes that
+// are merely down count, and blocks that should have fewer do not.
+func (c *Manager) MissingCopies() (missing int) {
+	for _, n := range c.view.Load().gone { // the last count may be older than their loss
+		if ids, last := c.index.list(n, file.BlockID{}, 1); len(ids) > 0 || !last && !c.Member(n).Removed {
+			missing++
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for n, blocks := range c.status.copies {
+		if blocks > 0 && n.wanted >= file.Replicas {
+			missing = max(missing, file.Replicas-n.has)
+		}
+	}
+	return missing
+}

@@ -1,0 +1,58 @@
+package builtin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/noderef"
+	"missingos/srv/dc/work"
+	"missingos/srv/meta"
+)
+
+const forceRemoval = "To give that up, add `--force`, or write `rm force`"
+
+// lastCopies implements meta.Config.LastCopies.
+func (b *set) lastCopies(ctx context.Context, r meta.Removal) error {
+	if err := b.checkLocalVolumes(ctx, r.Node); err != nil || r.Worker {
+		return err
+	}
+	found, err := b.data.LastCopy(ctx, r.Node, r.Unusable)
+	switch {
+	case errors.Is(err, dc.Unsupported):
+		return dc.Errorf(dc.Busy, "", "", "a leader of /dc/data runs an older release, which cannot tell whether the "+
+			"node has last copies: upgrade the other nodes first, or check `dcctl data status` and add `--force`")
+	case err != nil:
+		return err
+	case found.Block != "":
+		advice := fmt.Sprintf("run `dcctl node drain --no-wait %s`, and try again when `dcctl data status` shows no "+
+			"more work", noderef.Name(r.Node, r.Name))
+		if slices.Contains(r.Unusable, r.Node) {
+			advice = "bring back the nodes that are down; `dcctl data check` names the files"
+		}
+		return dc.Errorf(dc.Busy, "", "", "it has the last copy of some data in /dc/data, such as block %s: %s. %s",
+			found.Block, advice, forceRemoval)
+	case !found.Done:
+		return dc.Errorf(dc.Again, "", "", "looking for last copies, %d blocks checked", found.Checked)
+	}
+	return nil
+}
+
+// checkLocalVolumes asks the jobs group, since the node itself may be down.
+func (b *set) checkLocalVolumes(ctx context.Context, n dc.NodeID) error {
+	for from := uint64(0); ; {
+		page, err := b.jobs.LocalVolumes(ctx, from)
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		for _, v := range page {
+			if dc.NodeID(v.Node) == n && v.State == work.LocalVolume_MADE {
+				return dc.Errorf(dc.Busy, "", "", "it has the only copy of the local volume %s: save what you need of "+
+					"its volumes, and remove them with `dcctl volume rm`. %s", v.Label(0), forceRemoval)
+			}
+			from = v.Id + 1
+		}
+	}
+}
