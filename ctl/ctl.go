@@ -31,6 +31,7 @@ type Env struct {
 
 	interrupted <-chan struct{} // ends the wait for a daemon that is starting
 	impatient   bool            // do not wait for one
+	users       *userNames      // nil until they are needed
 }
 
 // A Command is one verb of one noun. Single-word commands have no Verb.

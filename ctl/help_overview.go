@@ -37,7 +37,7 @@ var helpGroups = []struct {
 	nouns   []string
 }{
 	{"A cluster on this machine", []string{"demo", "local"}},
-	{"Health and monitoring", []string{"status", "doctor", "alerts", "why", "log", "top", "ps", "metrics"}},
+	{"Health and monitoring", []string{"status", "doctor", "alerts", "why", "log", "top", "ps", "metrics", "usage"}},
 	{"Jobs", []string{"job"}},
 	{"Parallel commands", []string{"each", "xargs", "map", "slurm"}},
 	{"Containers and services", []string{"compose", "image", "volume", "ingress"}},

@@ -38,6 +38,7 @@ func metricsCommands() []*Command {
 			},
 			Run: runMetrics,
 		},
+		usageCommand(),
 	}
 }
 

@@ -10,6 +10,9 @@ import (
 // Silent tells of a task that has ended whether it is known to have written nothing.
 func (p *Process) Silent() bool { return p.silent.Load() }
 
+// AttemptDir returns the directory that has all of an attempt's files on this node.
+func (d *Driver) AttemptDir(name string) string { return d.dir(name) }
+
 // Attempts lists the attempts, running or ended, that have a directory on this node. The names are those of
 // work.Attempt.Name. This and the next two methods only read files, so they also work before Recover and after Close.
 func (d *Driver) Attempts() (names []string, err error) {

@@ -41,6 +41,8 @@ func (s *Service) Read(ctx context.Context, req *dcpb.AuthReadRequest) (*dcpb.Au
 			reply.Text = []byte(meta.Auth(r).Policy)
 		case req.Path == "authorities":
 			reply.Text = []byte(meta.Auth(r).Authorities)
+		case req.Path == "names.json":
+			reply.Text, err = readNames(r, p)
 		case req.Path == "sessions":
 			all := authorize(r, p, dc.VerbAdmin, req.Path) == nil
 			reply.Text, err = json.Marshal(sessions(r, l.replica.Clock(), all, policy.Subject(p)))

@@ -115,6 +115,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.traceTree(),
 		b.debugTree(),
 		b.doctorTree(),
+		b.usageTree(),
 		b.webTree(),   // after all that have HTTP handlers
 		b.tasksTree(), // last
 	}
