@@ -32,7 +32,7 @@ func jobTop() *Command {
 			if env.Mount, err = env.mount(); err != nil {
 				return err
 			}
-			draw := func(w io.Writer) error { return drawCluster(env, w) }
+			draw := func(w io.Writer) error { return drawCluster(ctx, env, w) }
 			if len(args) == 1 {
 				top := &taskTop{env: env, before: map[string]usage{}}
 				if top.dir, err = env.jobDir(args[0]); err != nil {
@@ -63,8 +63,8 @@ func redraw(ctx context.Context, env *Env, every time.Duration, draw func(io.Wri
 	return draw(env.Stdout)
 }
 
-func drawCluster(env *Env, w io.Writer) error {
-	jobs, err := env.readTable("jobs/.dc/ps")
+func drawCluster(ctx context.Context, env *Env, w io.Writer) error {
+	jobs, err := env.readJobs(ctx)
 	if err != nil {
 		return err
 	}

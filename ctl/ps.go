@@ -152,6 +152,7 @@ func readProcesses(ctx context.Context, env *Env, f proc.Filter) (*listing, erro
 	if err != nil {
 		return nil, err
 	}
+	f.User = env.processUser(ctx, f.User)
 	request := fmt.Sprintf("format=json job=%q user=%q grep=%q tasks=%t", f.Job, f.User, f.Grep, f.Tasks)
 	if f.Node != "" {
 		if _, err := os.Stat(filepath.Join(path, "../..", f.Node)); errors.Is(err, os.ErrNotExist) {
@@ -173,6 +174,9 @@ func readProcesses(ctx context.Context, env *Env, f proc.Filter) (*listing, erro
 	})
 	if err != nil {
 		return nil, err
+	}
+	if !env.JSON {
+		env.nameProcesses(ctx, &l)
 	}
 	return &l, nil
 }

@@ -31,7 +31,7 @@ func volumeCommands() []*Command {
 	}
 }
 
-func listVolumes(_ context.Context, env *Env, _ any, args []string) error {
+func listVolumes(ctx context.Context, env *Env, _ any, args []string) error {
 	if len(args) > 0 {
 		return usagef("volume ls takes no arguments")
 	}
@@ -42,6 +42,9 @@ func listVolumes(_ context.Context, env *Env, _ any, args []string) error {
 	slices.SortStableFunc(t.rows, func(a, b []string) int {
 		return strings.Compare(t.cell(a, "volume"), t.cell(b, "volume"))
 	})
+	if env.JSON || writesToTerminal(env.Stdout) { // scripts count the columns
+		env.addVolumeOwners(ctx, t)
+	}
 	return t.print(env.Stdout, env.JSON)
 }
 

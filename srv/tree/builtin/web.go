@@ -64,6 +64,7 @@ func (b *set) pageSources(env *tree.Env) page.Sources {
 		},
 		Size: func() int { return len(env.Directory.Members()) },
 		Jobs: b.jobs, Processes: b.processes, Metrics: b.metrics, Logs: b.logs, Traces: b.traces,
+		UserNames: authclient.New(env.Client).Names,
 	}
 }
 

@@ -20,6 +20,7 @@ type jobRow struct {
 	Problem     string `json:"problem,omitempty"`
 	Detail      string `json:"detail,omitempty"`
 	Owner       uint32 `json:"owner"`
+	OwnerName   string `json:"ownerName"`
 	Desired     uint32 `json:"desired"`
 	Running     uint32 `json:"running"`
 	Pending     uint32 `json:"pending"`
@@ -50,7 +51,7 @@ type jobList struct {
 // jobs lists the jobs that match every word of q, after the name from.
 func (p *page) jobs(ctx context.Context, q url.Values) (jobList, error) {
 	list, words := jobList{Jobs: []jobRow{}, Next: strings.ToValidUTF8(q.Get("from"), "?")}, searchWords(q)
-	batch := dc.MaxScanPage
+	batch, users := dc.MaxScanPage, p.userNames(ctx)
 	if len(words) == 0 {
 		batch = pageRows + 1
 	}
@@ -66,6 +67,7 @@ func (p *page) jobs(ctx context.Context, q url.Values) (jobList, error) {
 				if len(list.Jobs) == pageRows {
 					return list, nil
 				}
+				row.OwnerName = users.owner(row.Owner)
 				list.Jobs = append(list.Jobs, row)
 			}
 			list.Next = j.Name
@@ -127,6 +129,7 @@ func (p *page) job(ctx context.Context, q url.Values) (jobDetail, error) {
 	if d.Why, err = p.Jobs.Why(ctx, j.Id); err != nil {
 		return jobDetail{}, explainJobs(err)
 	}
+	d.Job.OwnerName = p.userNames(ctx).owner(d.Job.Owner)
 	if len(tasks) > pageRows {
 		tasks, d.Next = tasks[:pageRows], tasks[pageRows].Index
 	}

@@ -36,12 +36,15 @@ func (p *page) processes(ctx context.Context, q url.Values) (processList, error)
 	f := proc.Filter{
 		Node: q.Get("node"), Job: q.Get("job"), User: q.Get("user"), Grep: q.Get("grep"), Tasks: q.Get("tasks") != "",
 	}
+	users := p.userNames(ctx)
+	f.User = users.filter(f.User)
 	r, err := proc.Top(ctx, p.Processes, f, by, pageRows)
 	if who, _ := dc.PrincipalOf(ctx); err == nil && r.Total == 0 && len(r.Missing) > 0 && p.Authorize != nil {
 		err = p.Authorize(who, dc.VerbRead, "proc/.dc/ps") // a node that refuses the caller counts as missing
 	}
 	for i := range r.Processes {
 		r.Processes[i].Command = shorten(r.Processes[i].Command)
+		r.Processes[i].User = users.complete(r.Processes[i].UID, r.Processes[i].User)
 	}
 	return processList{first(r.Processes, pageRows), r.Total, missingOf(r.Missing)}, err
 }

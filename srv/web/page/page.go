@@ -46,6 +46,8 @@ type Sources struct {
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
 	// Rules, if set, say which nodes are hidden from a caller.
 	Rules func() *policy.Rules
+	// UserNames, if set, gives the names in /dc/auth/users by uid.
+	UserNames func(context.Context) (map[uint32]string, error)
 
 	Jobs      Jobs
 	Processes proc.Lister

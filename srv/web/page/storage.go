@@ -263,6 +263,8 @@ type volumeRow struct {
 	Job   string `json:"job"`
 	Task  uint32 `json:"task"`
 	Node  string `json:"node"`
+	// OwnerName is set for a local volume.
+	OwnerName string `json:"ownerName"`
 }
 
 // volumes lists the first lines of /dc/jobs/.dc/volumes that match every word of q.
@@ -298,8 +300,10 @@ func (p *page) volumes(ctx context.Context, q url.Values) (list rowList[volumeRo
 func (p *page) localVolumes(ctx context.Context, from uint64) (rows []volumeRow, next uint64, _ error) {
 	who, _ := dc.PrincipalOf(ctx)
 	volumes, err := p.Storage.LocalVolumes(ctx, from)
+	users := p.userNames(ctx)
 	for _, v := range volumes {
-		rows, next = append(rows, volumeRow{"local", v.Status, v.Label(who.UID), v.JobName, v.Task, v.NodeName}), v.Id+1
+		row := volumeRow{"local", v.Status, v.Label(who.UID), v.JobName, v.Task, v.NodeName, users.owner(v.Uid)}
+		rows, next = append(rows, row), v.Id+1
 	}
 	return rows, next, err
 }
@@ -311,7 +315,7 @@ func (p *page) exclusiveVolumes(ctx context.Context, from uint64) (rows []volume
 		if v.Held {
 			state = "held"
 		}
-		rows, next = append(rows, volumeRow{"exclusive", state, string(v.Path), v.JobName, v.Task, v.Node}), v.Ino+1
+		rows, next = append(rows, volumeRow{"exclusive", state, string(v.Path), v.JobName, v.Task, v.Node, ""}), v.Ino+1
 	}
 	return rows, next, err
 }

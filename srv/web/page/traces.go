@@ -38,7 +38,11 @@ func (p *page) slow(ctx context.Context, q url.Values) (opList, error) {
 	if q.Get("sort") == "took" {
 		slices.SortStableFunc(ops, func(a, b trace.Op) int { return cmp.Compare(b.Took, a.Took) })
 	}
-	return opList{first(ops, pageRows), len(ops), missingOf(silent)}, err
+	shown, users := first(ops, pageRows), p.userNames(ctx)
+	for i, op := range shown {
+		shown[i].User = users.complete(op.UID, op.User)
+	}
+	return opList{shown, len(ops), missingOf(silent)}, err
 }
 
 type spanRow struct {

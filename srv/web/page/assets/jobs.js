@@ -18,10 +18,6 @@ function phase(j) {
   return badge(j.problem ?? j.phase);
 }
 
-function owner(j) {
-  return j.owner === 0 ? 'root' : `uid ${j.owner}`;
-}
-
 export function jobsView(params) {
   const none = data => {
     if (data.next) return empty('None of the jobs searched so far matches. The next page searches on.');
@@ -34,7 +30,7 @@ export function jobsView(params) {
       ['Phase', phase],
       ['Type', j => j.type],
       ['Tasks', taskCounts],
-      ['Owner', owner],
+      ['Owner', j => j.ownerName],
       ['Submitted', j => time(j.submitted)],
       ['Ended', j => time(j.ended)],
     ], data.jobs) : none(data),
@@ -58,7 +54,7 @@ export function jobView(params) {
       ['Tasks', taskCounts(j)],
       ['Desired', count(j.desired)],
       ['Version', count(j.version)],
-      ['Owner', owner(j)],
+      ['Owner', j.ownerName],
       ['Submitted', time(j.submitted)],
       ['Ended', time(j.ended)],
     ]),

@@ -62,6 +62,7 @@ const lists = [
   ['Volumes', 'There is no exclusive or local volume that you may see.', [
     ['Volume', v => el('span.mono', v.name), 'text'],
     ['Type', v => v.type],
+    ['Owner', v => v.ownerName],
     ['State', v => badge(v.state)],
     ['Task', v => jobLink(v.job, v.task), 'label'],
     ['Node', v => nodeLink(v.node)],
