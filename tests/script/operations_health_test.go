@@ -1,0 +1,16 @@
+package script
+
+import (
+	"testing"
+	"time"
+)
+
+func TestOperationsGuideOnHealthAndUsage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs real daemons")
+	}
+	t.Parallel()
+	c := up(t, 40*time.Second)
+	followGuide(t, c, "../../docs/operations.md#Find out what is wrong")
+	followGuide(t, c, "../../docs/operations.md#See who fills the disks")
+}
