@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -74,6 +75,24 @@ func shows(v tree.Viewer, node, job string) bool {
 	return v.Reads("metrics/nodes/" + node)
 }
 
+// showsSeries is shows for a series with these labels. The figures of a table, topic or consumer group are for those
+// whom the policy lets read its directory.
+func showsSeries(v tree.Viewer, node string, label func(name string) string) bool {
+	if job := label(jobLabel); job != "" { // its other labels are the job's own
+		return shows(v, node, job)
+	}
+	reads := func(dir, name string) bool {
+		unescaped, err := strconv.Unquote(`"` + dir + name + `"`) // see labelValue
+		return name == "" || v.Reads(dir+name) && (err != nil || v.Reads(unescaped))
+	}
+	return shows(v, node, "") && reads("kv/", label("table")) && reads("topics/", label("topic")) &&
+		reads("topics/"+label("topic")+"/groups/", label("consumer_group"))
+}
+
+func showsMetric(v tree.Viewer, node string, m *dto.Metric) bool {
+	return showsSeries(v, node, func(name string) string { return labelOf(m, name) })
+}
+
 // believed tells whether a node may report a series. A worker speaks only of itself.
 func believed(from tree.Member, family, node string) bool {
 	return !from.Worker || node == from.Name && !isClusterWide(family)
@@ -119,7 +138,7 @@ func (s *Service) OwnHandler() http.Handler {
 			families, err := s.env.Registry.Gather()
 			return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool {
 				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool {
-					return !shows(viewer, s.env.Name, labelOf(m, jobLabel))
+					return !showsMetric(viewer, s.env.Name, m)
 				})
 				return len(f.Metric) == 0
 			}), err

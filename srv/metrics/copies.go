@@ -70,7 +70,7 @@ func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Se
 	from := q.s.formerMember(node)
 	selected := slices.DeleteFunc(set.Series(), func(series *history.Series) bool {
 		l := series.Labels
-		return !shows(q.viewer, node, l.Get(jobLabel)) ||
+		return !showsSeries(q.viewer, node, l.Get) ||
 			!believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel))
 	})
 	if q.s.recorded != nil && !from.Worker && mayBeRecorded(sel) {

@@ -180,7 +180,7 @@ func (s *Service) ownCurrent(
 		part := &dto.MetricFamily{Name: f.Name, Help: f.Help, Type: f.Type}
 		for _, m := range f.Metric {
 			job := labelOf(m, jobLabel)
-			if !free && !shows(viewer, s.env.Name, job) {
+			if !free && !showsMetric(viewer, s.env.Name, m) {
 				continue
 			}
 			if belongs(req, f.GetName(), job) || req.Part == dcpb.MetricsCurrentRequest_METADATA && part.Metric == nil {

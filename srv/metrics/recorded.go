@@ -110,7 +110,7 @@ func visibleRecorded(v tree.Viewer, stored *history.Set) (visible []*history.Ser
 
 // seesResults tells whether a reader may see what the rules of an owner give. That can tell of any series.
 func seesResults(v tree.Viewer, owner uint32) bool {
-	return v.Is(owner) || v.ReadsAll("metrics") && v.ReadsAll("jobs")
+	return v.Is(owner) || v.ReadsAll("metrics") && v.ReadsAll("jobs") && v.ReadsAll("kv") && v.ReadsAll("topics")
 }
 
 // A session implements [alerting.Session]. Its queries wait only once for a node that does not answer.

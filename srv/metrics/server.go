@@ -126,7 +126,7 @@ func (s *Service) selectOwn(
 	}
 	if selected = set.Series(); !viewer.Free() {
 		selected = slices.DeleteFunc(selected, func(series *history.Series) bool {
-			return !shows(viewer, s.env.Name, series.Labels.Get(jobLabel))
+			return !showsSeries(viewer, s.env.Name, series.Labels.Get)
 		})
 	}
 	if !s.evaluates() || !mayBeRecorded(sel) {
