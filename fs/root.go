@@ -50,7 +50,7 @@ func newControl(cfg Config, door *synth.Door) synth.Dir {
 		stat = func(context.Context) ([]synth.Pair, error) { return nil, nil }
 	}
 	commands := append([]synth.Command{{
-		Name: "forget-errors",
+		Name: "forget-errors", Unaudited: true,
 		Do: func(ctx context.Context, args []string) error {
 			if len(args) > 0 {
 				return dc.Errorf(dc.Invalid, "", "", "forget-errors takes no arguments")

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"path"
 	"strconv"
 	"strings"
 
@@ -125,11 +126,25 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 		commands[i] = synth.Command{Name: a.name, Usage: a.usage, Do: func(ctx context.Context, args []string) error {
 			return a.do(f, synth.WithGuestFence(dc.WithPrincipal(ctx, who)), dir, args)
 		}}
+		commands[i].Unaudited = a.name == "clone" || a.name == "remove-tree" // they are cp -r and rm -r
 	}
 	return synth.Ctl(key, synth.CtlSpec{
 		Path: ".dc/ctl", WholeLines: true, Commands: commands, Long: "clone rollback",
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
+		Locate:   func(ctx context.Context) string { return f.ctlPath(ctx, dir) },
 	})
+}
+
+// ctlPath returns the path below /dc of a directory's ctl file; "" if it cannot be found.
+func (f *FS) ctlPath(ctx context.Context, dir file.Ino) string {
+	name := ""
+	if dir != file.Root && f.moves != nil {
+		name = f.moves.Path(ctx, dir)
+	}
+	if dir != file.Root && name == "" {
+		return ""
+	}
+	return path.Join("data", name, ".dc/ctl")
 }
 
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {

@@ -16,6 +16,7 @@ import (
 func (f *FS) creator(key string, dir file.Ino, who dc.Principal) synth.File {
 	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/create", WholeLines: true, Commands: []synth.Command{{
 		Name: "create", Usage: "NAME [data=BASE64] [mtime=NANOSECONDS] [umask=OCTAL] [user.KEY=BASE64]",
+		Unaudited: true,
 		Do: func(ctx context.Context, args []string) error {
 			return f.createFilled(synth.WithGuestFence(dc.WithPrincipal(ctx, who)), dir, args)
 		},

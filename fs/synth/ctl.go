@@ -25,6 +25,8 @@ type Command struct {
 	Do func(ctx context.Context, args []string) error
 	// Quoted keeps white space between double quotes in its word. Do gets the word as written, with the quotes.
 	Quoted bool
+	// Unaudited is for a command that is ordinary work of programs, or whose words are the content of a file.
+	Unaudited bool
 }
 
 // CtlSpec describes a [Ctl] file.
@@ -45,6 +47,8 @@ type CtlSpec struct {
 	// Long names the commands that may take any time, separated by spaces. Their ctx has no deadline, and ends when a
 	// signal asks the caller to stop, or at a restart. It must then be safe for the next daemon to run them again.
 	Long string
+	// Locate finds the path below /dc for the audit, of a file whose path the mount does not know; "" if that fails.
+	Locate func(ctx context.Context) string
 }
 
 // Ctl is a control file: each write(2) holds one command a line, in effect in order when the write returns. The first
@@ -163,6 +167,9 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 			words = quotedFields(line)
 		}
 		err := f.do(ctx, c, words[1:])
+		if !c.Unaudited {
+			f.audit(ctx, words, err)
+		}
 		if err != nil && dc.KindOf(err) == dc.Invalid && c.Usage != "" {
 			return dc.Errorf(dc.Invalid, c.Name, "", "%w (usage: %s %s)", err, c.Name, c.Usage)
 		}

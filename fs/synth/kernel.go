@@ -44,7 +44,7 @@ func (s *Server) keepName(ctx context.Context, dir target, out *fuse.EntryOut) {
 
 // searchableFor is for how long the kernel may assume that everybody can look up names in dir.
 func (s *Server) searchableFor(ctx context.Context, dir Node) time.Duration {
-	if s.door.needsLogins() {
+	if s.door.needsLogins() || s.door.hasDisabled() {
 		return 0
 	}
 	a, err := dir.Attr(ctx)
@@ -57,4 +57,10 @@ func (s *Server) searchableFor(ctx context.Context, dir Node) time.Duration {
 // needsLogins tells whether callers of this mount can be anonymous. It asks about a uid that no user has.
 func (d *Door) needsLogins() bool {
 	return d.guest == nil && anonymous(d.identify(dc.Principal{UID: math.MaxUint32, Node: d.node}))
+}
+
+// hasDisabled tells whether some user is disabled.
+func (d *Door) hasDisabled() bool {
+	a, ok := d.auth.Auth.(interface{ HasDisabled() bool })
+	return ok && a.HasDisabled()
 }

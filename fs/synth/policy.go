@@ -169,6 +169,11 @@ func (s *Server) mayLookUp(ctx context.Context, dir target, name string) error {
 	if p, _ := dc.PrincipalOf(ctx); anonymous(p) && dir.path != "auth" && !dir.open() {
 		return s.door.allows(ctx, "lookup", dir.child(name), 0, false)
 	}
+	if s.door.hasDisabled() && dir.path != "auth" && !dir.open() { // the answer could come from the node's cache
+		if err := s.door.policyAllows(ctx, "lookup", dir.child(name), 0, false); err != nil {
+			return err
+		}
+	}
 	return checkMode(ctx, "lookup", dir, dc.MaySearch)
 }
 

@@ -117,7 +117,7 @@ func traceFile(key string, read func(context.Context) (*trace.Trace, error)) syn
 
 func ctlFile(s *trace.Service) synth.Node {
 	word := func(name string, do func(context.Context) error) synth.Command {
-		return synth.Command{Name: name, Do: func(ctx context.Context, args []string) error {
+		return synth.Command{Name: name, Unaudited: name == "end", Do: func(ctx context.Context, args []string) error {
 			if len(args) > 0 {
 				return dc.Errorf(dc.Invalid, "", "", "%s takes no arguments", name)
 			}

@@ -232,6 +232,16 @@ func (c *Cache) Administers(p dc.Principal, path string) bool {
 	return c.Rules().Decide(p, dc.VerbAdmin, path, false).Allow
 }
 
+// Audit records an act in this node's audit.
+func (c *Cache) Audit(e dc.AuditEvent) {
+	if c != nil {
+		c.cfg.Audit(e)
+	}
+}
+
+// HasDisabled tells whether some user is disabled.
+func (c *Cache) HasDisabled() bool { return c.Rules().HasDisabled() }
+
 func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool) error {
 	if c == nil || p.Node == 0 {
 		return dc.Authorize(p, verb, path)

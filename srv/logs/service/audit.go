@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -33,6 +34,9 @@ const (
 	maxAuditText    = 1024 // of each field of an event
 )
 
+// urlCredentials matches the user and password of an address, which a request or its error may have.
+var urlCredentials = regexp.MustCompile(`://[^/\s]+@`)
+
 func (s *Service) newAudit(data segment.Files) *Service {
 	a := newService(s.env, auditName, data)
 	a.events = make(chan *store.Batch, maxQueuedEvents)
@@ -46,8 +50,8 @@ func (s *Service) AuditLog() *Service { return s.audit }
 
 func (s *Service) isAudit() bool { return s.audit == nil }
 
-// Audit adds a line to /dc/auth/audit. It does not block. A result other than "ok" is a refusal, of which only so many
-// a second are kept; a line then counts the others.
+// Audit adds a line to /dc/auth/audit. It does not block. A result other than "ok" is a refusal unless the caller was
+// admitted. Only so many refusals a second are kept; a line then counts the others.
 func (s *Service) Audit(e dc.AuditEvent) {
 	a, node := s.audit, e.Who.Node.String()
 	if m, ok := s.env.Directory.Member(e.Who.Node); ok {
@@ -63,9 +67,10 @@ func (s *Service) Audit(e dc.AuditEvent) {
 	}
 	result := cmp.Or(e.Result, "ok")
 	text = fmt.Appendf(text, ": %.*s (uid %d on %s, pid %d)", maxAuditText, result, e.Who.UID, node, e.Who.PID)
-	if result == "ok" || strings.HasPrefix(result, "ok ") {
+	text = urlCredentials.ReplaceAll(text, []byte("://[hidden]@"))
+	if result == "ok" || result == "started" || strings.HasPrefix(result, "ok ") {
 		b.Add(logs.Notice, text)
-	} else if b.Add(logs.Warn, text); !a.admitRefusal(b, node) {
+	} else if b.Add(logs.Warn, text); !e.Admitted && !a.admitRefusal(b, node) {
 		return
 	}
 	select {
