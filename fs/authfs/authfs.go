@@ -144,7 +144,7 @@ func (t *tree) change(ctx context.Context, c account.Change) error {
 	if err := t.Cache.Refresh(ctx); err != nil || t.Cache.Rules() != before && !t.Alone() {
 		wait = spreadWait
 	}
-	if !before.Enforce() && t.Cache.Rules().Enforce() {
+	if now := t.Cache.Rules(); !before.Enforce() && (now.Enforce() || !before.HasDisabled() && now.HasDisabled()) {
 		wait += synth.KernelExpiry // of the names that everybody could look up until now
 	}
 	retry.Sleep(ctx, wait)
@@ -187,6 +187,7 @@ func (t *tree) ctlFile() synth.File {
 			t.command("ctl", "mode", "open|enforce"),
 			t.command("ctl", "oidc", "ISSUER CLIENT|off"),
 			{Name: "logout", Usage: "USER [NODE]", Do: t.logoutUser},
+			{Name: "remove", Usage: "USER [force]", Do: t.removeUser},
 		},
 		Settings: func(context.Context) ([]byte, error) {
 			text := []byte("mode open\n")
@@ -199,6 +200,17 @@ func (t *tree) ctlFile() synth.File {
 			return text, nil
 		},
 	})
+}
+
+func (t *tree) removeUser(ctx context.Context, args []string) error {
+	force := len(args) == 2 && args[1] == "force"
+	if len(args) != 1 && !force {
+		return dc.Errorf(dc.Invalid, "", "", "expected the name of one user")
+	}
+	if err := policy.CheckName(args[0]); err != nil {
+		return err
+	}
+	return t.change(ctx, account.Change{Path: "users/" + args[0], Remove: true, Force: force})
 }
 
 func (t *tree) logoutUser(ctx context.Context, args []string) error {

@@ -8,6 +8,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dc/work"
 )
 
@@ -22,9 +23,20 @@ const (
 
 func (j *job) verbs() []synth.Command {
 	return append(j.taskVerbs(nil),
+		synth.Command{Name: "chown", Usage: "USER", Do: j.chown},
 		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
 		j.verb("rollback", work.Control_ROLLBACK, aVersion, nil), j.verb("promote", work.Control_PROMOTE, nothing, nil),
 		j.verb("pause", work.Control_PAUSE, nothing, nil), j.verb("thaw", work.Control_THAW, nothing, nil), j.verb("drain-task", work.Control_MOVE, aTask, nil))
+}
+
+func (j *job) chown(ctx context.Context, args []string) error {
+	if len(args) != 1 {
+		return dc.Errorf(dc.Invalid, "", "", "expected the name of one user")
+	}
+	if err := policy.CheckName(args[0]); err != nil {
+		return err
+	}
+	return j.room.jobs.Chown(ctx, j.id, args[0])
 }
 
 // taskVerbs are those of one task, or for nil of all.

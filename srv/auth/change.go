@@ -30,8 +30,14 @@ func (s *Service) Change(ctx context.Context, req *dcpb.AuthChangeRequest) (*dcp
 		return nil, err
 	}
 	err = s.change(ctx, l, req)
-	if err != nil || !req.DryRun {
-		s.audit(rpc.Principal(req.Header), describe(req), "auth/"+req.Path, err)
+	who, path := rpc.Principal(req.Header), "auth/"+req.Path
+	switch {
+	case errors.Is(err, dc.Denied) || errors.Is(err, dc.NotLeader):
+		s.audit(who, describe(req), path, err)
+	case err != nil || !req.DryRun:
+		s.cfg.Audit(dc.AuditEvent{
+			Who: who, Act: describe(req), Path: path, Result: dc.AuditResult(err), Admitted: true,
+		})
 	}
 	return &dcpb.AuthDone{}, err
 }
@@ -46,15 +52,17 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	p, id := rpc.Principal(req.Header), rpc.RequestID(req.Header)
 	var st *state
 	var void []*command.MetaLogin
-	err := l.view(ctx, func(r storage.Reader) error {
+	var makers []uint32
+	err := l.view(ctx, func(r storage.Reader) (err error) {
 		if err := authorize(r, p, dc.VerbAdmin, req.Path); err != nil {
 			return err
 		}
 		st = loadState(r)
 		if !req.DryRun {
 			void = voidLogins(r, req.Path, l.replica.Clock())
+			makers, err = st.tokenMakers(r, l.replica.Clock())
 		}
-		return nil
+		return err
 	})
 	if err != nil {
 		return err
@@ -85,6 +93,14 @@ func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeReq
 	case err != nil:
 		return err
 	}
+	if st.format013 == nil && s.cfg.Formats.Check(dc.Format014) == nil {
+		if err = st.revokeTokens(makers); err == nil && !req.Force {
+			err = s.checkDependents(ctx, st)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	// Logins that a disabled user or a removed key has left behind must not come back with the user or the key.
 	if err := l.endLogins(ctx, void); err != nil {
 		return err
@@ -102,6 +118,8 @@ func describe(req *dcpb.AuthChangeRequest) string {
 	switch {
 	case req.Make:
 		return "create"
+	case req.Remove && req.Force:
+		return "remove force"
 	case req.Remove:
 		return "remove"
 	case strings.HasPrefix(req.Path, account.ProtocolsDir) && len(words) > 0 && words[0] == "key":

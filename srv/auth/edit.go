@@ -20,6 +20,8 @@ const (
 	maxGIDs   = 64
 	// resetAdminDir is no file. A daemon writes a public key to resetAdminDir/USER for `dcd reset-admin`.
 	resetAdminDir = "reset-admin"
+	// jobOwnerDir is none either. A daemon writes to jobOwnerDir/USER before it gives a job to that user.
+	jobOwnerDir = "job-owner"
 
 	// New users get uids from firstUID on. They skip the range that hosts give to containers (/etc/subuid).
 	firstUID          = 70_000
@@ -65,6 +67,8 @@ func (st *state) apply(req *dcpb.AuthChangeRequest, by dc.Principal, trees []str
 			}
 		}
 		return nil
+	case dir == jobOwnerDir && by.Daemon():
+		return st.markJobOwner(rest)
 	case dir == resetAdminDir && by.Daemon():
 		return st.resetAdmin(rest, text)
 	}

@@ -41,6 +41,8 @@ type Config struct {
 	Trees func() []string
 	// Placed asks the leader of jobs what runs on some nodes. Without it no job gets a secret or a certificate.
 	Placed func(ctx context.Context, nodes ...dc.NodeID) ([]*work.Placed, error)
+	// Dependents asks it for the first jobs that the removal of a user would stop, and how many others there are.
+	Dependents func(ctx context.Context, uid uint32) (names []string, more int, _ error)
 }
 
 // Service serves /dc/auth while this node leads the meta group.
@@ -82,6 +84,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Placed == nil {
 		cfg.Placed = func(context.Context, ...dc.NodeID) ([]*work.Placed, error) { return nil, nil }
+	}
+	if cfg.Dependents == nil {
+		cfg.Dependents = func(context.Context, uint32) ([]string, int, error) { return nil, 0, nil }
 	}
 	return &Service{cfg: cfg, provider: provider.New(cfg.Now), logins: map[dc.NodeID]uint64{}}
 }

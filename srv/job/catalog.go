@@ -49,7 +49,7 @@ func (c *Catalog) noteLocked(jobs []*work.Job) {
 	for _, j := range jobs {
 		switch {
 		case j.Kind.Endless() && !j.Ended():
-			c.live[j.Name] = j.Id
+			c.live[j.Name] = max(c.live[j.Name], j.Id) // after a chown, the earlier run may still be stopping
 		case c.live[j.Name] == j.Id:
 			delete(c.live, j.Name)
 		default:

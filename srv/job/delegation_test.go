@@ -55,6 +55,7 @@ func refusal(path string, d policy.Decision) error {
 
 func (a *authority) configure(cfg *job.Config) {
 	cfg.Auth = a
+	cfg.NewOwner = findOwner
 	cfg.CheckSecrets = func(context.Context, uint32, []string) error { return nil }
 	cfg.Audit = func(e dc.AuditEvent) {
 		a.set(func() { a.audited = append(a.audited, fmt.Sprint(e.Act, " ", e.Path, " ", e.Result == "ok")) })

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/account"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
@@ -59,6 +60,8 @@ type Config struct {
 	CheckSecrets func(ctx context.Context, user uint32, names []string) error
 	// Logins asks the leader of meta whom the logins on a node stand for. Optional.
 	Logins func(context.Context, dc.NodeID) ([]dc.Principal, error)
+	// NewOwner finds a user who is about to be given a job. By default there are no users.
+	NewOwner func(ctx context.Context, name string) (account.User, error)
 }
 
 // Service serves the jobs group when this node leads it.
@@ -107,6 +110,11 @@ func New(cfg Config) *Service {
 	if cfg.CheckSecrets == nil {
 		cfg.CheckSecrets = func(_ context.Context, _ uint32, names []string) error {
 			return dc.Errorf(dc.NotFound, "", "", "there is no secret %s", names[0])
+		}
+	}
+	if cfg.NewOwner == nil {
+		cfg.NewOwner = func(_ context.Context, name string) (account.User, error) {
+			return account.User{}, dc.Errorf(dc.NotFound, "", "", "there is no user %s", name)
 		}
 	}
 	return &Service{cfg: cfg}

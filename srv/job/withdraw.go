@@ -54,10 +54,10 @@ func (t *term) judgeLocked() *work.Plan {
 	var kills []*work.Decision
 	for id := range t.unjudged {
 		if j := t.broker.Cell.Job(id); j != nil {
-			held, void := judge(t.judgedBy, j)
-			if t.broker.Hold(j, held); void != "" && !j.Kill {
+			t.broker.Hold(j, whyHeld(t.judgedBy, j))
+			if d := t.enforce(t.judgedBy, j); d != nil {
 				if len(kills) < dc.MaxPlanSteps {
-					kills = append(kills, &work.Decision{Job: id, What: work.Decision_KILL, Reason: void})
+					kills = append(kills, d)
 				}
 				continue
 			}
@@ -70,21 +70,43 @@ func (t *term) judgeLocked() *work.Plan {
 	return &work.Plan{Decisions: kills}
 }
 
-func judge(rules *policy.Rules, j *scheduler.Job) (held, void string) {
+// whyHeld says why a job may start no task, or "". A version that is only being replaced does not count, so that a job
+// can be taken over from a user who is disabled.
+func whyHeld(rules *policy.Rules, j *scheduler.Job) string {
 	if rules == nil {
-		return "", ""
+		return ""
 	}
-	for _, number := range slices.Sorted(maps.Keys(j.Versions)) {
+	starting := []uint32{j.Version, j.Effective}
+	if j.Update == work.Job_CANARY || j.Update == work.Job_HALTED {
+		starting = append(starting, j.Stable)
+	}
+	for _, number := range starting {
+		subject := j.Versions[number].Record.Delegation.OrOwner(j.Owner).Subject
+		if d := rules.DecideUser(subject, dc.VerbExec, pathOf(j.Name, "spec")); !d.Allow {
+			return d.Why
+		}
+	}
+	return ""
+}
+
+// enforce returns the next step that takes withdrawn rights from a job, or nil. If only a version that is being
+// replaced has them, the job loses that version and goes on.
+func (t *term) enforce(rules *policy.Rules, j *scheduler.Job) *work.Decision {
+	if rules == nil || j.Kill {
+		return nil
+	}
+	for _, number := range slices.Backward(slices.Sorted(maps.Keys(j.Versions))) {
 		v := j.Versions[number]
-		s := submissionOf(j.Owner, v.Record, v.Spec)
-		if why := rules.Voids(s); why != "" {
-			void = why
-		}
-		if d := rules.DecideUser(s.Subject, dc.VerbExec, pathOf(j.Name, "spec")); !d.Allow {
-			held = d.Why
+		survives := func(task *work.Task) bool { return task.Active() && task.Version == number && !task.Kill }
+		switch why := rules.Voids(submissionOf(j.Owner, v.Record, v.Spec)); {
+		case why == "":
+		case number == j.Version || number == j.Effective || t.cfg.Formats.Check(dc.Format014) != nil:
+			return &work.Decision{Job: j.Id, What: work.Decision_KILL, Reason: why}
+		case number == j.Stable || slices.ContainsFunc(j.Tasks, survives):
+			return &work.Decision{Job: j.Id, Seen: j.Version, What: work.Decision_RETIRE, Count: number, Reason: why}
 		}
 	}
-	return held, void
+	return nil
 }
 
 // digestSubject makes the same spec from another administrator an update that replaces the tasks. Otherwise they would

@@ -4,6 +4,7 @@ package authclient
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"path"
 	"strings"
@@ -124,7 +125,7 @@ func (c *Client) Change(ctx context.Context, change account.Change) error {
 		err := c.Mutate(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) error {
 			_, err := s.Change(ctx, &dcpb.AuthChangeRequest{
 				Header: h, Path: change.Path, Text: change.Text, Append: change.Append, Make: change.Make,
-				Remove: change.Remove, DryRun: change.DryRun,
+				Remove: change.Remove, DryRun: change.DryRun, Force: change.Force,
 			})
 			return err
 		})
@@ -144,6 +145,20 @@ func needs013(c account.Change) bool {
 // daemon.
 func (c *Client) ResetAdmin(ctx context.Context, user string, keys []byte) error {
 	return c.Change(c.asDaemon(ctx), account.Change{Path: "reset-admin/" + user, Text: keys})
+}
+
+// JobOwner describes a user who is about to be given a job, and has the rights that this user loses from now on
+// withdrawn from jobs. It speaks as the daemon.
+func (c *Client) JobOwner(ctx context.Context, name string) (user account.User, _ error) {
+	ctx = c.asDaemon(ctx)
+	if err := c.Change(ctx, account.Change{Path: "job-owner/" + name}); err != nil {
+		return user, err
+	}
+	text, err := c.Read(ctx, "users/"+name+"/status")
+	if err == nil {
+		err = json.Unmarshal(text, &user)
+	}
+	return user, err
 }
 
 // Login has a signed statement recorded, as the daemon.

@@ -22,6 +22,7 @@ func newAuthService(env *tree.Env) *auth.Service {
 	return auth.New(auth.Config{
 		Cluster: env.Cluster, Formats: env.Gates(), Audit: env.Audit, Standing: env.Standing,
 		Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
+		Dependents: client.NewJobs(env.Client).Dependents,
 	})
 }
 

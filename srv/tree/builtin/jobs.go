@@ -38,6 +38,7 @@ func (b *set) jobsTree() tree.Tree {
 			Files:    b.volumeFiles(env),
 			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
 			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets, Logins: users.Logins,
+			NewOwner: users.JobOwner,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{

@@ -29,6 +29,8 @@ func (s *step) plan(p *work.Plan) {
 			count(s.endFreeze(d))
 		case work.Decision_CLEANED:
 			count(s.cleaned(d))
+		case work.Decision_RETIRE:
+			count(s.retire(d))
 		case work.Decision_KILL:
 			if j := s.job(d.Job); j != nil {
 				j.stop(true, d.Reason)

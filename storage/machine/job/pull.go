@@ -27,11 +27,11 @@ func (j *openJob) lacksImage() bool {
 }
 
 // beginPull starts the job that pulls the image of v, with the rights of v.
-func (j *openJob) beginPull(v *work.Version) {
+func (j *openJob) beginPull(owner *work.Owner, v *work.Version) {
 	s := j.s
 	s.state.LastJob++
 	p := s.open(&work.Job{
-		Id: s.state.LastJob, Name: j.Name, Owner: j.Owner, Count: 1, Stable: 1, SubmittedMs: s.Clock(), PullFor: j.Id,
+		Id: s.state.LastJob, Name: j.Name, Owner: owner, Count: 1, Stable: 1, SubmittedMs: s.Clock(), PullFor: j.Id,
 	})
 	p.addVersion("submitted", &work.Version{Spec: v.Pull.Spec, Delegation: v.Delegation}, proto.CloneOf(v.Pull.Shape))
 	s.Set(key(rowLive, p.Id), nil)
@@ -45,7 +45,11 @@ func (j *openJob) deferUpdate(c *command.JobsSubmit) {
 		j.Reason = ""
 	}
 	j.s.Set(key(rowDeferred, j.Id), codec.Encode(c))
-	j.beginPull(c.Version)
+	owner := j.Owner
+	if c.ChownJob != 0 {
+		owner = c.Owner
+	}
+	j.beginPull(owner, c.Version)
 }
 
 // Newest returns the update of a job that waits for its image, or else its latest version. It is nil without the job.

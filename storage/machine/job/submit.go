@@ -90,6 +90,9 @@ func pathTo(r storage.Reader, from *work.Job, goal uint64, seen map[uint64]bool)
 }
 
 func (s *step) submit(c *command.JobsSubmit) error {
+	if c.ChownJob != 0 {
+		return s.chown(c)
+	}
 	if err := Admit(s, c); err != nil {
 		return err
 	}
@@ -203,7 +206,7 @@ func (j *openJob) addVersion(what string, v *work.Version, shape *work.Shape) {
 	s.change.Versions = append(s.change.Versions, v)
 	j.tell(what, fmt.Sprintf("version %d", j.Version))
 	if v.Pull != nil {
-		j.beginPull(v)
+		j.beginPull(j.Owner, v)
 	}
 	if shape.Effective != j.Effective {
 		j.beginUpdate(shape)

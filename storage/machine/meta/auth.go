@@ -91,6 +91,7 @@ func changeAuth(tx storage.Tx, op *command.MetaChangeAuth) (*command.MetaResult,
 	for _, name := range op.DeleteGroups {
 		tx.Delete(userGroupKey(name))
 	}
+	revokeTokensOf(tx, op.RevokeTokensOf)
 	op.Auth.Version = version + 1
 	PutAuth(tx, op.Auth)
 	return &command.MetaResult{}, nil

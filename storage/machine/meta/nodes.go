@@ -28,6 +28,9 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	if err := refuseWhileRotating(c, "mint token"); err != nil {
 		return nil, err
 	}
+	if op.Maker != nil && Auth(tx).Version != op.IfAuthVersion {
+		return nil, dc.Errorf(dc.Conflict, "mint token", "", "users or policy were changed at the same time; try again")
+	}
 	var expired [][]byte
 	for key, value := range tx.Scan(prefix([]byte{rowToken})) {
 		var t command.MetaToken
@@ -47,7 +50,7 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	c.Tokens = c.Tokens - uint32(len(expired)) + 1
 	tx.Set(clusterKey, codec.Encode(c))
 	tx.Set(tokenKey(op.Hash), codec.Encode(&command.MetaToken{
-		ExpiresMs: op.ExpiresMs, Uses: op.Uses, Worker: op.Worker, Labels: op.Labels,
+		ExpiresMs: op.ExpiresMs, Uses: op.Uses, Worker: op.Worker, Labels: op.Labels, Maker: op.Maker,
 	}))
 	return &command.MetaResult{}, nil
 }

@@ -2,6 +2,10 @@ package meta
 
 import (
 	"bytes"
+	"encoding/hex"
+	"iter"
+	"slices"
+	"strings"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -30,6 +34,9 @@ func findToken(r storage.Reader, hash, keyHash []byte, now int64) (*command.Meta
 			return refuse("the join token has been used already, by as many nodes as it admits:")
 		}
 		return refuse("the cluster does not know this join token (mistyped, or expired long ago):")
+	}
+	if t.Revoked {
+		return refuse("the join token has been revoked, or its maker is no longer an administrator:")
 	}
 	if t.ExpiresMs <= now {
 		return refuse("the join token has expired:")
@@ -60,6 +67,54 @@ func spendToken(tx storage.Tx, c *command.MetaCluster, t *command.MetaToken, op 
 	}
 	tx.Delete(tokenKey(op.Hash))
 	c.Tokens--
+}
+
+// ValidTokens yields the tokens that would admit a node at a time in Unix milliseconds, in the order of their hashes.
+func ValidTokens(r storage.Reader, now int64) iter.Seq2[[]byte, *command.MetaToken] {
+	return func(yield func([]byte, *command.MetaToken) bool) {
+		for key, value := range r.Scan(prefix([]byte{rowToken})) {
+			t := &command.MetaToken{}
+			codec.Decode(value, t)
+			if t.Node == 0 && !t.Revoked && t.ExpiresMs > now && !yield(bytes.Clone(key[1:]), t) {
+				return
+			}
+		}
+	}
+}
+
+func revokeToken(tx storage.Tx, op *command.MetaRevokeToken) (*command.MetaResult, error) {
+	var found [][]byte
+	for hash := range ValidTokens(tx, tx.Clock()) {
+		if strings.HasPrefix(hex.EncodeToString(hash), op.Id) {
+			found = append(found, hash)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return nil, dc.Errorf(dc.NotFound, "revoke token", op.Id, "no valid token has this id; see `dcctl node tokens`")
+	case 1:
+		markRevoked(tx, found[0])
+		return &command.MetaResult{}, nil
+	}
+	return nil, dc.Errorf(dc.Invalid, "revoke token", op.Id,
+		"the ids of %d tokens begin like this; give a whole one from `dcctl node tokens`", len(found))
+}
+
+func revokeTokensOf(tx storage.Tx, makers []uint32) {
+	var found [][]byte
+	for hash, t := range ValidTokens(tx, tx.Clock()) {
+		if t.Maker != nil && slices.Contains(makers, *t.Maker) {
+			found = append(found, hash)
+		}
+	}
+	for _, hash := range found {
+		markRevoked(tx, hash)
+	}
+}
+
+// markRevoked leaves a record that tells a joining node why it is refused. It is removed with the expired tokens.
+func markRevoked(tx storage.Tx, hash []byte) {
+	tx.Set(tokenKey(hash), codec.Encode(&command.MetaToken{ExpiresMs: tx.Clock(), Revoked: true}))
 }
 
 // dropTokens removes all join tokens and the records of their uses. The caller stores c.
