@@ -2,9 +2,11 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"testing"
 
 	"missingos/srv/cut"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -72,4 +74,32 @@ func TestALostBlockIsKeptFromAnEarlierBackup(t *testing.T) {
 	f.must(err)
 	f.must(f.compare(m.ID, f.cluster))
 	f.mustVerify()
+}
+
+func TestPruningDoesNotTakeADamagedBackupForTheLastCompleteOne(t *testing.T) {
+	f := newFixture(t, false)
+	f.cfg.Full = true
+	lost := f.addBlocks(3, 1000)[1]
+	whole, _ := f.create()
+	damaged, _ := f.create()
+	delete(f.store.objects, damaged.Packs[0].Name)
+	_, err := f.createFrom(withoutBlock{f.cluster, lost})
+	f.must(err)
+	_, err = f.prune(1)
+	f.must(err)
+	f.must(f.compare(whole.ID, f.cluster))
+}
+
+func TestANumberOfTwoBackupsIsRefused(t *testing.T) {
+	f := newFixture(t, false)
+	m, _ := f.create()
+	twin := *m
+	twin.ID = "000001-29990101T000000Z"
+	text, err := encodeDocument(&twin)
+	f.must(err)
+	f.store.objects[manifestPrefix+twin.ID] = text
+	if err := f.compare("1", f.cluster); !errors.Is(err, dc.Invalid) {
+		t.Errorf("restoring by that number: %v", err)
+	}
+	f.must(f.compare(m.ID, f.cluster))
 }

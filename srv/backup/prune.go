@@ -28,7 +28,7 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	if err != nil {
 		return Pruned{}, err
 	}
-	first, err := w.firstToKeep(ctx, l.backups, keep)
+	first, err := w.firstToKeep(ctx, l, keep)
 	if err != nil {
 		return Pruned{}, err
 	}
@@ -69,16 +69,16 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	return result, nil
 }
 
-// firstToKeep returns the index of the oldest backup that stays. That is never after the last one that lacks no block,
-// since it may have the only copy of a block that later ones could not read.
-func (w *Writer) firstToKeep(ctx context.Context, ids []string, keep int) (int, error) {
-	first := max(len(ids)-keep, 0)
-	for i, id := range slices.Backward(ids) {
+// firstToKeep returns the index of the oldest backup that stays. That is never after the last one that lacks no block
+// and no object, since it may have the only copy of a block that later ones could not read.
+func (w *Writer) firstToKeep(ctx context.Context, l *listing, keep int) (int, error) {
+	first := max(len(l.backups)-keep, 0)
+	for i, id := range slices.Backward(l.backups) {
 		m, err := w.repo.readManifest(ctx, id)
 		if err != nil && !isDamage(err) { // findGarbage reports damage
 			return 0, err
 		}
-		if err != nil || m.MissingBlocks == 0 {
+		if err != nil || m.MissingBlocks == 0 && w.repo.present(l, m.objects()...) == nil {
 			return min(first, i), nil
 		}
 	}

@@ -33,6 +33,12 @@ func (r *Repository) Backup(ctx context.Context, name string) (*Backup, error) {
 	} else if id == "" {
 		return nil, dc.Errorf(dc.NotFound, "", r.store.String(), "has no backup %q; `dcctl backup ls` lists them", name)
 	}
+	for _, other := range l.known() { // as when two copies of a destination were merged
+		if name != "" && name != id && other != id && numberOf(other) == numberOf(id) {
+			return nil, dc.Errorf(dc.Invalid, "", r.store.String(), "has two backups with the number %s; name %s or %s",
+				name, other, id)
+		}
+	}
 	m, err := r.readManifest(ctx, id)
 	if err == nil {
 		err = r.present(l, m.objects()...)
