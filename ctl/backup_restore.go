@@ -67,8 +67,9 @@ func backupRestoreCommand() *Command {
 		Noun: "backup", Verb: "restore", Args: "DEST PATH [--to PATH2]",
 		Short: "restore one file, directory, table or topic into the running cluster",
 		Long: "PATH is below /dc/data, or is /dc/kv/TABLE or /dc/topics/TOPIC. PATH2 must not exist, and appears only " +
-			"when it is whole. Files can also be restored to another filesystem, without a cluster. Run it as root. " +
-			"It names what it cannot keep. After an interruption, run it again: it removes what was left, and begins " +
+			"at the end. Files can also be restored to another filesystem, without a cluster. Run it as root. " +
+			"It names what it cannot keep. If some files cannot be restored, it restores the others, names those, and " +
+			"fails. After an interruption, run it again: it removes what was left, and begins " +
 			"anew. It keeps the rows that it needs in $TMPDIR or /var/tmp.\n" + destinationHelp,
 		Exits: ", 3 files were left out, because the backup lacks some of their blocks",
 		Example: "dcctl backup restore /mnt/backups/dc /dc/data/home/ada/notes.txt\n" +
@@ -157,6 +158,9 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 	for _, path := range result.MissingFiles {
 		env.warnOfBackup(fmt.Sprintf("%q is left out, because the backup lacks some of its blocks", path))
 	}
+	for _, f := range result.FailedFiles {
+		fmt.Fprintf(env.Stderr, "dcctl: %q %s\n", f.Path, f.Problem)
+	}
 	if env.JSON {
 		path, seconds := filepath.Join("/dc", r.tree, r.from), float64(time.Since(started).Milliseconds())/1000
 		err = json.NewEncoder(env.Stdout).Encode(restoredPath{b.ID, path, r.to, result, seconds})
@@ -167,6 +171,9 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 		}
 		_, err = fmt.Fprintf(env.Stdout, "restored %s %s from backup %s: %s%s\n",
 			result.Kind, r.to, b.ID, counted, backupSize(result.Bytes))
+	}
+	if err == nil && len(result.FailedFiles) > 0 {
+		return fmt.Errorf("%s is incomplete: all is restored except for what is named above", r.to)
 	}
 	if err == nil && len(result.MissingFiles) > 0 {
 		return exitMissingBlocks

@@ -39,6 +39,7 @@ type tree struct {
 	// unsettled has, by group, what changes across groups have decided and not yet written there.
 	unsettled map[dc.GroupID][]*command.DataRow
 	readers   map[int]storage.Reader // by the numbers of the data groups
+	failures  failures
 }
 
 // Files restores the file or directory that from names below /dc/data as to, which is a path of this machine.
@@ -150,8 +151,8 @@ func (t *tree) walk(ctx context.Context) error {
 			return t.notFound(t.shownPath(""))
 		}
 	}
-	err := t.add(top, ".", 0)
-	for depth := 0; err == nil && depth < len(t.levels); depth++ {
+	t.add(top, ".", 0)
+	for depth := 0; depth < len(t.levels); depth++ {
 		for _, dir := range t.levels[depth] {
 			rd, err := t.reader(dir.ino)
 			if err = cmp.Or(err, ctx.Err()); err != nil {
@@ -159,31 +160,34 @@ func (t *tree) walk(ctx context.Context) error {
 			}
 			for name, entry := range data.Children(rd, dir.ino) {
 				if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
-					return t.inconsistent("%s has an entry named %q", t.shownPath(dir.names[0]), name)
+					t.fail(dir.names[0], fmt.Sprintf("lacks its entry %q, which is not a valid name", name))
+					continue
 				}
-				if err := t.add(entry, path.Join(dir.names[0], name), depth+1); err != nil {
-					return err
-				}
+				t.add(entry, path.Join(dir.names[0], name), depth+1)
 			}
 		}
 	}
-	return err
+	return nil
 }
 
-func (t *tree) add(entry *command.DataDentry, name string, depth int) error {
+func (t *tree) add(entry *command.DataDentry, name string, depth int) {
 	ino := file.Ino(entry.Ino)
 	it := cmp.Or(t.items[ino], &item{ino: ino, dir: entry.Type == file.Dir})
-	if t.items[ino], it.names = it, append(it.names, name); !it.dir {
-		return nil
+	switch {
+	case len(name) > maxPathBytes:
+		t.leaveOut(errLongPath, name)
+		return
+	case it.dir && len(it.names) > 0:
+		t.leaveOut(t.inconsistent("it is a second name of the directory %q", t.shownPath(it.names[0])), name)
+		return
 	}
-	if len(it.names) > 1 {
-		return t.inconsistent("the directory %s has two names", t.shownPath(name))
+	if t.items[ino], it.names = it, append(it.names, name); !it.dir {
+		return
 	}
 	if depth == len(t.levels) {
 		t.levels = append(t.levels, nil)
 	}
 	t.levels[depth] = append(t.levels[depth], it)
-	return nil
 }
 
 // An inode is an item with its rows.

@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -32,6 +34,8 @@ type writer struct {
 	owners   map[uint32]bool
 	losses   losses
 	result   Result
+
+	madeNames, madeBytes atomic.Int64
 }
 
 // write creates the directories from the top down, and then the files. The directories get their attributes last and
@@ -64,7 +68,8 @@ func (t *tree) write(ctx context.Context, to string) (_ Result, err error) {
 			return Result{}, err
 		}
 	}
-	w.result.Notes = w.losses.notes()
+	w.result.Count, w.result.Bytes = w.madeNames.Load(), w.madeBytes.Load()
+	w.result.Notes, w.result.FailedFiles = w.losses.notes(), w.failures.sorted()
 	return w.result, w.staging.publish()
 }
 
@@ -77,6 +82,9 @@ func (w *writer) survey(ctx context.Context) (files []*item, err error) {
 	inos := slices.Sorted(maps.Keys(w.items))
 	for _, ino := range inos {
 		in, err := w.inode(w.items[ino])
+		if w.skips(w.items[ino], err) {
+			continue
+		}
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return nil, err
 		}
@@ -123,12 +131,18 @@ func (w *writer) each(ctx context.Context, items []*item, step func(context.Cont
 	steps, running := errgroup.WithContext(ctx)
 	steps.SetLimit(maxWriters)
 	for _, it := range items {
+		if it.names = slices.DeleteFunc(it.names, w.failures.covers); len(it.names) == 0 {
+			continue
+		}
 		in, err := w.inode(it)
 		if err != nil || running.Err() != nil {
 			return cmp.Or(steps.Wait(), err, ctx.Err())
 		}
 		steps.Go(func() error {
 			err := step(running, in, w.staging.path(in.names[0]))
+			if w.skips(it, err) {
+				return nil
+			}
 			if e, ok := errors.AsType[*fs.PathError](err); ok && w.staging.contains(e.Path) {
 				e.Path = filepath.Join(w.to, in.names[0])
 			}
@@ -142,6 +156,7 @@ func (w *writer) makeDir(_ context.Context, in *inode, path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil {
 		return err
 	}
+	w.madeNames.Add(1)
 	w.configure(in, path, w.layoutSettings(in))
 	return nil
 }
@@ -151,27 +166,44 @@ func (w *writer) finishDir(_ context.Context, in *inode, path string) error {
 	return w.setAttributes(in, path)
 }
 
-func (w *writer) makeFile(ctx context.Context, in *inode, path string) (err error) {
-	switch kind := in.Mode & file.TypeMask; kind {
-	case unix.S_IFREG:
-		err = w.writeContent(ctx, in, path)
-	case unix.S_IFLNK:
-		err = os.Symlink(string(in.Target), path)
-	default:
-		err = syscall("mknod", path, func() error { return unix.Mknod(path, kind|0o600, int(in.Rdev)) })
-	}
-	for _, name := range in.names[1:] {
-		if err == nil {
-			err = os.Link(path, w.staging.path(name))
-		}
+// makeFile creates a file under the first of its names that the target accepts, and links the others to that.
+func (w *writer) makeFile(ctx context.Context, in *inode, path string) error {
+	err := w.create(ctx, in, path)
+	for concernsOneFile(err) && len(in.names) > 1 {
+		w.leaveOut(err, in.names[0])
+		in.names, path = in.names[1:], w.staging.path(in.names[1])
+		err = w.create(ctx, in, path)
 	}
 	if err != nil {
 		return err
+	}
+	w.madeNames.Add(1)
+	w.madeBytes.Add(in.contentBytes())
+	for _, name := range in.names[1:] {
+		switch err := os.Link(path, w.staging.path(name)); {
+		case concernsOneFile(err):
+			w.leaveOut(err, name)
+		case err != nil:
+			return err
+		default:
+			w.madeNames.Add(1)
+		}
 	}
 	if int(in.Nlink) > len(in.names) {
 		w.lose(in, "hard links to names that were not restored")
 	}
 	return w.setAttributes(in, path)
+}
+
+func (w *writer) create(ctx context.Context, in *inode, path string) error {
+	switch kind := in.Mode & file.TypeMask; kind {
+	case unix.S_IFREG:
+		return w.writeContent(ctx, in, path)
+	case unix.S_IFLNK:
+		return os.Symlink(string(in.Target), path)
+	default:
+		return syscall("mknod", path, func() error { return unix.Mknod(path, kind|0o600, int(in.Rdev)) })
+	}
 }
 
 // writeContent writes the inline run, and the extents on top of it. What neither covers stays a hole.
@@ -180,7 +212,14 @@ func (w *writer) writeContent(ctx context.Context, in *inode, path string) (err 
 	if err != nil {
 		return err
 	}
-	defer func() { err = cmp.Or(err, f.Close()) }()
+	defer func() {
+		if err = cmp.Or(err, f.Close()); !concernsOneFile(err) {
+			return
+		}
+		if failure := os.Remove(path); failure != nil { // a part of a file must never be published
+			err = fmt.Errorf("%v, and then %v", err, failure)
+		}
+	}()
 	var end int64
 	write := func(content []byte, at int64) error {
 		if content = content[:max(min(int64(len(content)), in.Size-at), 0)]; len(content) == 0 {
@@ -227,17 +266,26 @@ func (w *writer) content(ctx context.Context, e file.Extent) ([]byte, error) {
 // cannot set is noted.
 func (w *writer) setAttributes(in *inode, path string) error {
 	mode := in.Mode &^ file.TypeMask
-	if err := os.Lchown(path, int(in.Uid), int(in.Gid)); refused(err) {
-		w.lose(in, "owners and set-id bits, which only root can set")
+	if err := os.Lchown(path, int(in.Uid), int(in.Gid)); err != nil {
 		mode &^= unix.S_ISUID | unix.S_ISGID
-	} else if err != nil {
-		return err
+		if refused(err) {
+			w.lose(in, "owners and set-id bits, which only root can set")
+		} else if err := w.withoutAttribute(in, err); err != nil {
+			return err
+		}
 	}
 	for _, x := range in.xattrs {
-		err := syscall("setxattr "+x.name, path, func() error { return unix.Lsetxattr(path, x.name, x.value, 0) })
+		err := syscall(fmt.Sprintf("setxattr %q", x.name), path, func() error {
+			return unix.Lsetxattr(path, x.name, x.value, 0)
+		})
 		if refused(err) {
 			w.lose(in, fmt.Sprintf("extended attributes or access control lists (%v)", errors.Unwrap(err)))
-		} else if err != nil {
+			continue
+		}
+		if err != nil && strings.HasPrefix(x.name, "system.posix_acl") {
+			mode &^= 0o077 // these bits alone could admit users whom the list kept out
+		}
+		if err := w.withoutAttribute(in, err); err != nil {
 			return err
 		}
 	}
@@ -245,14 +293,15 @@ func (w *writer) setAttributes(in *inode, path string) error {
 		w.lose(in, "the owners that files have inside images")
 	}
 	if in.Mode&file.TypeMask != unix.S_IFLNK {
-		if err := syscall("chmod", path, func() error { return unix.Chmod(path, mode) }); err != nil {
+		err := syscall("chmod", path, func() error { return unix.Chmod(path, mode) })
+		if err := w.withoutAttribute(in, err); err != nil {
 			return err
 		}
 	}
 	times := []unix.Timespec{unix.NsecToTimespec(in.Atime), unix.NsecToTimespec(in.Mtime)}
-	return syscall("utimensat", path, func() error {
+	return w.withoutAttribute(in, syscall("utimensat", path, func() error {
 		return unix.UtimesNanoAt(unix.AT_FDCWD, path, times, unix.AT_SYMLINK_NOFOLLOW)
-	})
+	}))
 }
 
 // refused tells what this user may not do, or the filesystem cannot.

@@ -33,6 +33,8 @@ type Result struct {
 	Notes []string `json:"notes,omitempty"`
 	// MissingFiles were left out, because the backup lacks some of their blocks.
 	MissingFiles []string `json:"missing_files,omitempty"`
+	// FailedFiles were left out for other reasons, or lack attributes.
+	FailedFiles []Failure `json:"failed_files,omitempty"`
 }
 
 func (r *Result) note(format string, args ...any) {
