@@ -24,7 +24,7 @@ const destinationHelp = "DEST is a directory or s3://BUCKET/PREFIX. For S3, set 
 
 func backupCommands() []*Command {
 	return []*Command{
-		backupCreateCommand(), backupRestoreCommand(), restoreBlocksCommand(),
+		backupCreateCommand(), backupScheduleCommand(), backupRestoreCommand(), restoreBlocksCommand(),
 		{
 			Noun: "backup", Verb: "ls", Args: "DEST", Short: "list the backups in a directory or bucket",
 			Long: "SIZE is the uncompressed size of a backup, STORED what it needs in DEST, most of which it " +
@@ -75,13 +75,17 @@ type pruneOptions struct {
 }
 
 func (o *pruneOptions) addFlags(fs *flag.FlagSet, keepUsage string) {
-	fs.Func("keep", keepUsage, func(word string) (err error) {
+	o.addKeepFlag(fs, keepUsage)
+	fs.DurationVar(&o.wait, "wait", defaultBackupWait, "`time` to wait for another backup or prune of DEST to end")
+}
+
+func (o *pruneOptions) addKeepFlag(fs *flag.FlagSet, usage string) {
+	fs.Func("keep", usage, func(word string) (err error) {
 		if o.keep, err = strconv.Atoi(word); err != nil || o.keep < 1 {
 			return errors.New("the number of backups to keep must be at least 1")
 		}
 		return nil
 	})
-	fs.DurationVar(&o.wait, "wait", defaultBackupWait, "`time` to wait for another backup or prune of DEST to end")
 }
 
 func (e *Env) openDestination(args []string) (store.Store, error) {

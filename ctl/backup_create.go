@@ -19,6 +19,7 @@ import (
 	"missingos/srv/backup"
 	"missingos/srv/backup/store"
 	"missingos/srv/cut"
+	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/units"
@@ -39,6 +40,8 @@ type createOptions struct {
 	recipients []string
 	rate       int64
 	full       bool
+	startOver  bool
+	schedule   *cutpb.Schedule // nil unless this is one of its runs
 
 	resumable bool // the destination has been locked, and the backup is not yet made
 }
@@ -50,28 +53,36 @@ func backupCreateCommand() *Command {
 			"the last backup in DEST is written, and a run that was interrupted continues when you repeat it. Run it " +
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
-			"or hold backups of this cluster with the same recipients.",
+			"or hold backups of this cluster with the same recipients. It warns when it starts a destination " +
+			"on one of the node's own disks, or one whose backups have vanished. If those were on another disk, which " +
+			"is then probably not mounted, it fails.",
 		Exits: ", 3 the backup is made, but lacks blocks that could not be read",
 		Example: "dcctl backup create /mnt/backups/dc\n" +
 			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(createOptions)
 			o.addFlags(fs, "afterwards remove all but the newest `N` backups")
-			fs.Func("encrypt-to", "encrypt to this age `recipient` (age1...), or to those in a file; repeatable",
-				func(word string) error {
-					o.recipients = append(o.recipients, word)
-					return nil
-				})
-			fs.Func("rate", "read at most this many `bytes` a second from the cluster, such as 50M",
-				func(word string) (err error) {
-					o.rate, err = parseRate(word)
-					return err
-				})
+			o.addWriterFlags(fs)
 			fs.BoolVar(&o.full, "full", false, "store everything again instead of building on earlier backups")
 			return o
 		},
 		Run: abandonable(runBackupCreate),
 	}
+}
+
+// addWriterFlags adds the flags that a schedule has too.
+func (o *createOptions) addWriterFlags(fs *flag.FlagSet) {
+	fs.Func("encrypt-to", "encrypt to this age `recipient` (age1...), or to those in a file; repeatable",
+		func(word string) error {
+			o.recipients = append(o.recipients, word)
+			return nil
+		})
+	fs.Func("rate", "read at most this many `bytes` a second from the cluster, such as 50M",
+		func(word string) (err error) {
+			o.rate, err = parseRate(word)
+			return err
+		})
+	fs.BoolVar(&o.startOver, "new", false, "accept that the backups in DEST are gone, or that it is on this node's disk")
 }
 
 // parseRate reads --rate, where 0 is no limit.
@@ -97,8 +108,12 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 	if err != nil {
 		return err
 	}
+	return opts.(*createOptions).createIn(ctx, env, dest)
+}
+
+func (o *createOptions) createIn(ctx context.Context, env *Env, dest store.Store) error {
 	var createErr error // withConn would drop the advice that is wrapped around it
-	err = env.withConn(ctx, func(limited context.Context, cc *grpc.ClientConn) error {
+	err := env.withConn(ctx, func(limited context.Context, cc *grpc.ClientConn) error {
 		st, err := dcpb.NewAdminClient(cc).Status(limited, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
 		if err != nil {
 			return err
@@ -107,11 +122,12 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 		if _, err := cut.Last(limited, cc); err != nil {
 			return err
 		}
-		createErr = opts.(*createOptions).createThroughOutages(ctx, env, cc, st.Cluster, dest)
+		createErr = o.createThroughOutages(ctx, env, cc, st.Cluster, dest)
 		return nil
 	})
 	if err != nil && env.Getenv("DC_TASK") != "" {
-		return fmt.Errorf("%w; a backup job must be root's and needs `host: true`, since a sandbox hides the node", err)
+		return fmt.Errorf("%w; a backup job must be an administrator's batch or cron job with `host: true` and "+
+			"`constraints: [role != worker]`; `dcctl backup schedule` sets one up", err)
 	}
 	return cmp.Or(err, createErr)
 }
@@ -134,9 +150,12 @@ func (o *createOptions) create(
 	ctx context.Context, env *Env, cc *grpc.ClientConn, cluster string, dest store.Store,
 ) error {
 	started := time.Now()
-	if dir, ok := dest.(store.Dir); ok && insideTree(string(dir)) {
-		return fmt.Errorf("%s is inside /dc, so the backup would be lost with the cluster; name a directory on "+
-			"another disk, or s3://BUCKET/PREFIX", dir)
+	place, err := locateDestination(ctx, cc, dest)
+	if err == nil && o.schedule != nil {
+		err = place.checkRepository(ctx, o.schedule.Repository)
+	}
+	if err != nil {
+		return err
 	}
 	if env.Getenv("GOGC") == "" {
 		defer debug.SetGCPercent(debug.SetGCPercent(backup.GCPercent))
@@ -147,7 +166,7 @@ func (o *createOptions) create(
 	var missing []file.BlockID
 	w, err := backup.OpenWriter(ctx, dest, backup.WriterConfig{
 		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full,
-		Progress: &progress, Warn: env.warnOfBackup,
+		Progress: &progress, Warn: env.warnOfBackup, MayStart: func() error { return o.mayStart(env, place) },
 		Missing: func(id file.BlockID) {
 			if len(missing) < cut.MaxNamedBlocks {
 				missing = append(missing, id)
@@ -159,6 +178,9 @@ func (o *createOptions) create(
 	}
 	defer w.Close()
 	o.resumable = true
+	if place.newlyOnOwnDisk() && !o.startOver {
+		env.warnOfOwnDisk(dest)
+	}
 	inside := env.servesItself(ctx, dest)
 	var m *backup.Manifest
 	c, err := cut.Take(ctx, cc)
@@ -175,10 +197,9 @@ func (o *createOptions) create(
 	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
 	result.MissingFiles = env.nameMissingFiles(ctx, c, missing)
 	c.Close()
-	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes()}
+	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes(), OwnDisk: place.ownDisk}
 	if inside {
-		env.warnOfBackup(fmt.Sprintf("%s is served by this cluster's own S3 endpoint, so the backup would be lost "+
-			"with the cluster, and `dcctl doctor` does not count it; use another server or disk", dest))
+		env.warnOfOwnEndpoint(dest)
 	} else if err := cut.SetLast(ctx, cc, record); err != nil {
 		env.warnOfBackup(fmt.Sprintf("the backup is complete, but `dcctl doctor` will not know of it: %v", err))
 	}
@@ -191,7 +212,7 @@ func (o *createOptions) create(
 		result.Pruned = &pruned
 	}
 	result.Seconds = float64(time.Since(started).Milliseconds()) / 1000
-	if err := printCreated(env, result); err != nil || m.MissingBlocks == 0 {
+	if err := o.printCreated(env, result); err != nil || m.MissingBlocks == 0 {
 		return err
 	}
 	return exitMissingBlocks
@@ -241,10 +262,10 @@ func (e *Env) servesItself(ctx context.Context, dest store.Store) bool {
 	}) == nil
 }
 
-func printCreated(env *Env, b createdBackup) error {
+func (o *createOptions) printCreated(env *Env, b createdBackup) error {
 	if env.JSON {
 		return json.NewEncoder(env.Stdout).Encode(b)
-	} else if screen(env.Stdout) == nil && screen(env.Stderr) == nil { // cron mails whatever is printed
+	} else if o.schedule == nil && screen(env.Stdout) == nil && screen(env.Stderr) == nil { // cron mails whatever is printed
 		return nil
 	}
 	fmt.Fprintf(env.Stdout, "created %s: %s of data, wrote %s in %.1f s\n",

@@ -62,6 +62,12 @@ func Open(ctx context.Context, s store.Store, identities []age.Identity) (*Repos
 // Encrypted tells whether the repository's backups are encrypted.
 func (r *Repository) Encrypted() bool { return len(r.config.Recipients) > 0 }
 
+// ID tells the repository from any other, also of the same cluster.
+func (r *Repository) ID() string { return r.config.ID }
+
+// Recipients returns the public keys that the backups are encrypted to.
+func (r *Repository) Recipients() []string { return slices.Clone(r.config.Recipients) }
+
 // List calls fn for each backup, the oldest first. If a backup cannot be restored, because its manifest is unreadable
 // or an object is missing or of the wrong size, problem says why, and m may hold only the ID.
 func (r *Repository) List(ctx context.Context, fn func(m *Manifest, problem error) error) error {

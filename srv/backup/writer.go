@@ -38,6 +38,8 @@ type WriterConfig struct {
 	Warn func(message string)
 	// Missing, if not nil, is told of each block that Create leaves out.
 	Missing func(file.BlockID)
+	// MayStart, if not nil, is asked before anything is written to a store that has no repository yet.
+	MayStart func() error
 }
 
 // A Writer creates and prunes backups. It holds the store's lock until it is closed. Use it from one goroutine.
@@ -60,6 +62,11 @@ func OpenWriter(ctx context.Context, s store.Store, cfg WriterConfig) (_ *Writer
 	}
 	if err := w.open(ctx, s); err != nil {
 		return nil, err
+	}
+	if w.repo == nil && cfg.MayStart != nil {
+		if err := cfg.MayStart(); err != nil {
+			return nil, err
+		}
 	}
 	if w.lock, err = waitForLock(ctx, s, cfg.Wait); err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"missingos/srv/dc/policy"
 	"missingos/srv/dc/retry"
 	"missingos/srv/dc/work"
+	"missingos/srv/internal/backupjob"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -288,7 +290,12 @@ func (t *term) await(ctx context.Context, news <-chan struct{}, most time.Durati
 func (t *term) purge(ctx context.Context) {
 	for ; ctx.Err() == nil; t.await(ctx, t.litter, time.Minute) {
 		var ids []uint64
-		err := t.replica.View(ctx, func(rd storage.Reader) error { ids = job.Expired(rd, t.replica.Clock(), dc.MaxScanPage); return nil })
+		err := t.replica.View(ctx, func(rd storage.Reader) error {
+			kept := backupjob.Kept(rd)
+			ids = job.Expired(rd, t.replica.Clock(), dc.MaxScanPage)
+			ids = slices.DeleteFunc(ids, func(id uint64) bool { return slices.Contains(kept, id) })
+			return nil
+		})
 		for ; err == nil && len(ids) > 0; ids = ids[1:] {
 			if err = t.cfg.Discard(ctx, ids[0]); err == nil {
 				_, err = t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Purge{Purge: ids[0]}})

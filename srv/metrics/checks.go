@@ -10,6 +10,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/internal/backupjob"
 	"missingos/srv/tree"
 	"missingos/storage/machine/job"
 )
@@ -219,6 +220,11 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 func (ob *observer) checkJobs(o *observation, problems []jobProblem) {
 	for _, p := range problems {
 		if !p.Holds(ob.env.Now().UnixMilli()) {
+			continue
+		}
+		if p.Name == backupjob.Failed || p.Name == backupjob.Missed {
+			ob.raise(o, 0, alert(Warning, p.Name, p.job, p.Detail,
+				"find the cause with `dcctl backup schedule`, and then set the schedule again, which starts a backup"))
 			continue
 		}
 		look := "`dcctl job ps " + p.job + "` and `dcctl job logs " + p.job + "`"

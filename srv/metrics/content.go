@@ -5,6 +5,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/srv/internal/backupjob"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/job"
@@ -93,12 +94,19 @@ func lag(r storage.Reader, id uint64, g *command.TopicGroup, partitions map[uint
 }
 
 func readJobs(r storage.Reader, limit int, now time.Time) (c content) {
+	ofBackups, scheduled := backupjob.Problems(r)
+	for _, p := range ofBackups {
+		c.problems = append(c.problems, jobProblem{backupjob.Name, p})
+	}
 	for j := range job.LiveJobs(r) {
 		if len(c.jobs) > limit {
 			break
 		}
 		if j.Kind != work.Job_CRON { // its runs are jobs of their own
 			c.jobs = append(c.jobs, j)
+		}
+		if scheduled && j.Name == backupjob.Name {
+			continue
 		}
 		problems, _ := job.Problems(r, j, now.UnixMilli())
 		for _, p := range problems {

@@ -24,7 +24,8 @@ func init() {
 		"Progress", "Pull", "Hold", "Digest", "Compare", "Rebuild")
 	everyMethod(rows, closed, "dc.recovery.v1.Recovery", "Survey", "Read", "ShutOut", "Force")
 	everyMethod(rows, closed, "dc.cut.v1.Member", "Open", "Pause", "Resume", "Hold", "Renew", "Rows", "Blocks", "Has",
-		"Scan", "Close", "SetLast", "Last")
+		"Scan", "Close", "SetLast", "Last", "Sees")
+	everyMethod(rows, socketOnly, "dc.cut.v1.Schedules", "Set", "Remove", "Show", "Begin")
 	everyMethod(rows, closed, "dc.v1.Daemon", "Finalize", "Describe", "Restart")
 	everyMethod(rows, closed, "dc.doctor.v1.Node", "Examine")
 	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",

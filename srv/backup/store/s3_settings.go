@@ -51,6 +51,23 @@ func readSettings(getenv func(string) string) (settings, error) {
 	return s, nil
 }
 
+// Variables returns variables with which [Open] reaches the same S3 server as with getenv, as the same user, and
+// without reading a profile. They include the secret key.
+func Variables(getenv func(string) string) (map[string]string, error) {
+	s, err := readSettings(getenv)
+	if err == nil && s.caBundle != "" {
+		s.caBundle, err = filepath.Abs(s.caBundle)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return map[string]string{
+		"AWS_ENDPOINT_URL": s.endpoint, "AWS_REGION": s.region, "AWS_CA_BUNDLE": s.caBundle,
+		"AWS_ACCESS_KEY_ID": s.keyID, "AWS_SECRET_ACCESS_KEY": s.secret, "AWS_SESSION_TOKEN": s.token,
+		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull,
+	}, nil
+}
+
 // sections are the values of a file by section and key. A nested value has a key of the form OUTER.INNER.
 type sections map[string]map[string]string
 

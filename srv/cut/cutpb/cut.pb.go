@@ -948,6 +948,8 @@ type Record struct {
 	Destination   string                 `protobuf:"bytes,2,opt,name=destination,proto3" json:"destination,omitempty"`
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Bytes         int64                  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	OwnDisk       bool                   `protobuf:"varint,5,opt,name=own_disk,json=ownDisk,proto3" json:"own_disk,omitempty"` // the destination was on a disk of the node that made the backup
+	Others        []*Record              `protobuf:"bytes,6,rep,name=others,proto3" json:"others,omitempty"`                   // the last backups in other destinations, the latest first; added by the coordinator
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1008,6 +1010,20 @@ func (x *Record) GetBytes() int64 {
 		return x.Bytes
 	}
 	return 0
+}
+
+func (x *Record) GetOwnDisk() bool {
+	if x != nil {
+		return x.OwnDisk
+	}
+	return false
+}
+
+func (x *Record) GetOthers() []*Record {
+	if x != nil {
+		return x.Others
+	}
+	return nil
 }
 
 type SetLastRequest struct {
@@ -1630,6 +1646,536 @@ func (x *RenewReply) GetLacksNextBlocks() bool {
 	return false
 }
 
+type SeesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Dir           string                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Repository    string                 `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"` // its id
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SeesRequest) Reset() {
+	*x = SeesRequest{}
+	mi := &file_cut_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SeesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SeesRequest) ProtoMessage() {}
+
+func (x *SeesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SeesRequest.ProtoReflect.Descriptor instead.
+func (*SeesRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *SeesRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *SeesRequest) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *SeesRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+// Schedule is stored in the spec of its job.
+type Schedule struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Destination  string                 `protobuf:"bytes,1,opt,name=destination,proto3" json:"destination,omitempty"`
+	EverySeconds int64                  `protobuf:"varint,2,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
+	At           string                 `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`      // HH:MM in UTC, with an interval of one day; may be empty
+	Keep         int64                  `protobuf:"varint,4,opt,name=keep,proto3" json:"keep,omitempty"` // 0 keeps all
+	Rate         int64                  `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
+	Repository   string                 `protobuf:"bytes,10,opt,name=repository,proto3" json:"repository,omitempty"` // the id of what the destination held when the schedule was set
+	// The daemon sets the rest.
+	Cluster       string   `protobuf:"bytes,6,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Nodes         []string `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"` // that find the directory; none for a bucket
+	Encrypted     bool     `protobuf:"varint,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	Sealed        []byte   `protobuf:"bytes,9,opt,name=sealed,proto3" json:"sealed,omitempty"` // ScheduleSecrets, if there are any
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Schedule) Reset() {
+	*x = Schedule{}
+	mi := &file_cut_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Schedule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Schedule) ProtoMessage() {}
+
+func (x *Schedule) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
+func (*Schedule) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Schedule) GetDestination() string {
+	if x != nil {
+		return x.Destination
+	}
+	return ""
+}
+
+func (x *Schedule) GetEverySeconds() int64 {
+	if x != nil {
+		return x.EverySeconds
+	}
+	return 0
+}
+
+func (x *Schedule) GetAt() string {
+	if x != nil {
+		return x.At
+	}
+	return ""
+}
+
+func (x *Schedule) GetKeep() int64 {
+	if x != nil {
+		return x.Keep
+	}
+	return 0
+}
+
+func (x *Schedule) GetRate() int64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *Schedule) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *Schedule) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *Schedule) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Schedule) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
+func (x *Schedule) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+type ScheduleSecrets struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Variables     map[string]string      `protobuf:"bytes,1,rep,name=variables,proto3" json:"variables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // those that begin with AWS_
+	Recipients    []string               `protobuf:"bytes,2,rep,name=recipients,proto3" json:"recipients,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScheduleSecrets) Reset() {
+	*x = ScheduleSecrets{}
+	mi := &file_cut_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScheduleSecrets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScheduleSecrets) ProtoMessage() {}
+
+func (x *ScheduleSecrets) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScheduleSecrets.ProtoReflect.Descriptor instead.
+func (*ScheduleSecrets) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *ScheduleSecrets) GetVariables() map[string]string {
+	if x != nil {
+		return x.Variables
+	}
+	return nil
+}
+
+func (x *ScheduleSecrets) GetRecipients() []string {
+	if x != nil {
+		return x.Recipients
+	}
+	return nil
+}
+
+type ScheduleRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScheduleRequest) Reset() {
+	*x = ScheduleRequest{}
+	mi := &file_cut_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScheduleRequest) ProtoMessage() {}
+
+func (x *ScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScheduleRequest.ProtoReflect.Descriptor instead.
+func (*ScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ScheduleRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type SetScheduleRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *dcpb.Header           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Schedule      *Schedule              `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	Secrets       *ScheduleSecrets       `protobuf:"bytes,3,opt,name=secrets,proto3" json:"secrets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetScheduleRequest) Reset() {
+	*x = SetScheduleRequest{}
+	mi := &file_cut_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetScheduleRequest) ProtoMessage() {}
+
+func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
+func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *SetScheduleRequest) GetHeader() *dcpb.Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *SetScheduleRequest) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *SetScheduleRequest) GetSecrets() *ScheduleSecrets {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+type BeginReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Schedule      *Schedule              `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	Secrets       *ScheduleSecrets       `protobuf:"bytes,2,opt,name=secrets,proto3" json:"secrets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BeginReply) Reset() {
+	*x = BeginReply{}
+	mi := &file_cut_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BeginReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BeginReply) ProtoMessage() {}
+
+func (x *BeginReply) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BeginReply.ProtoReflect.Descriptor instead.
+func (*BeginReply) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *BeginReply) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *BeginReply) GetSecrets() *ScheduleSecrets {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+type ScheduleStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Schedule      *Schedule              `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"` // absent if there is none
+	Job           string                 `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
+	NextMs        int64                  `protobuf:"varint,3,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"` // 0 while the job is stopped
+	Last          *ScheduledRun          `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`                    // the latest that has ended
+	Current       *ScheduledRun          `protobuf:"bytes,5,opt,name=current,proto3" json:"current,omitempty"`
+	Problems      []string               `protobuf:"bytes,6,rep,name=problems,proto3" json:"problems,omitempty"` // as in the alerts
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScheduleStatus) Reset() {
+	*x = ScheduleStatus{}
+	mi := &file_cut_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScheduleStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScheduleStatus) ProtoMessage() {}
+
+func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
+func (*ScheduleStatus) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ScheduleStatus) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *ScheduleStatus) GetJob() string {
+	if x != nil {
+		return x.Job
+	}
+	return ""
+}
+
+func (x *ScheduleStatus) GetNextMs() int64 {
+	if x != nil {
+		return x.NextMs
+	}
+	return 0
+}
+
+func (x *ScheduleStatus) GetLast() *ScheduledRun {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *ScheduleStatus) GetCurrent() *ScheduledRun {
+	if x != nil {
+		return x.Current
+	}
+	return nil
+}
+
+func (x *ScheduleStatus) GetProblems() []string {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+type ScheduledRun struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // waiting, running, succeeded, failed or stopped
+	BeganMs       int64                  `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScheduledRun) Reset() {
+	*x = ScheduledRun{}
+	mi := &file_cut_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScheduledRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScheduledRun) ProtoMessage() {}
+
+func (x *ScheduledRun) ProtoReflect() protoreflect.Message {
+	mi := &file_cut_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScheduledRun.ProtoReflect.Descriptor instead.
+func (*ScheduledRun) Descriptor() ([]byte, []int) {
+	return file_cut_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ScheduledRun) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *ScheduledRun) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ScheduledRun) GetBeganMs() int64 {
+	if x != nil {
+		return x.BeganMs
+	}
+	return 0
+}
+
 var File_cut_proto protoreflect.FileDescriptor
 
 const file_cut_proto_rawDesc = "" +
@@ -1699,12 +2245,14 @@ const file_cut_proto_rawDesc = "" +
 	"\x05files\x18\x01 \x03(\v2\x0f.dc.cut.v1.FileR\x05files\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\x04R\x04more\"\x1c\n" +
 	"\bHasReply\x12\x10\n" +
-	"\x03has\x18\x01 \x01(\bR\x03has\"m\n" +
+	"\x03has\x18\x01 \x01(\bR\x03has\"\xb3\x01\n" +
 	"\x06Record\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12 \n" +
 	"\vdestination\x18\x02 \x01(\tR\vdestination\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\"b\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x19\n" +
+	"\bown_disk\x18\x05 \x01(\bR\aownDisk\x12)\n" +
+	"\x06others\x18\x06 \x03(\v2\x11.dc.cut.v1.RecordR\x06others\"b\n" +
 	"\x0eSetLastRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
 	"\x06record\x18\x02 \x01(\v2\x11.dc.cut.v1.RecordR\x06record\"4\n" +
@@ -1751,7 +2299,56 @@ const file_cut_proto_rawDesc = "" +
 	"nextBlocks\"8\n" +
 	"\n" +
 	"RenewReply\x12*\n" +
-	"\x11lacks_next_blocks\x18\x01 \x01(\bR\x0flacksNextBlocks2\x9c\x03\n" +
+	"\x11lacks_next_blocks\x18\x01 \x01(\bR\x0flacksNextBlocks\"f\n" +
+	"\vSeesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x03 \x01(\tR\n" +
+	"repository\"\x8f\x02\n" +
+	"\bSchedule\x12 \n" +
+	"\vdestination\x18\x01 \x01(\tR\vdestination\x12#\n" +
+	"\revery_seconds\x18\x02 \x01(\x03R\feverySeconds\x12\x0e\n" +
+	"\x02at\x18\x03 \x01(\tR\x02at\x12\x12\n" +
+	"\x04keep\x18\x04 \x01(\x03R\x04keep\x12\x12\n" +
+	"\x04rate\x18\x05 \x01(\x03R\x04rate\x12\x1e\n" +
+	"\n" +
+	"repository\x18\n" +
+	" \x01(\tR\n" +
+	"repository\x12\x18\n" +
+	"\acluster\x18\x06 \x01(\tR\acluster\x12\x14\n" +
+	"\x05nodes\x18\a \x03(\tR\x05nodes\x12\x1c\n" +
+	"\tencrypted\x18\b \x01(\bR\tencrypted\x12\x16\n" +
+	"\x06sealed\x18\t \x01(\fR\x06sealed\"\xb8\x01\n" +
+	"\x0fScheduleSecrets\x12G\n" +
+	"\tvariables\x18\x01 \x03(\v2).dc.cut.v1.ScheduleSecrets.VariablesEntryR\tvariables\x12\x1e\n" +
+	"\n" +
+	"recipients\x18\x02 \x03(\tR\n" +
+	"recipients\x1a<\n" +
+	"\x0eVariablesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"8\n" +
+	"\x0fScheduleRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xa2\x01\n" +
+	"\x12SetScheduleRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12/\n" +
+	"\bschedule\x18\x02 \x01(\v2\x13.dc.cut.v1.ScheduleR\bschedule\x124\n" +
+	"\asecrets\x18\x03 \x01(\v2\x1a.dc.cut.v1.ScheduleSecretsR\asecrets\"s\n" +
+	"\n" +
+	"BeginReply\x12/\n" +
+	"\bschedule\x18\x01 \x01(\v2\x13.dc.cut.v1.ScheduleR\bschedule\x124\n" +
+	"\asecrets\x18\x02 \x01(\v2\x1a.dc.cut.v1.ScheduleSecretsR\asecrets\"\xe8\x01\n" +
+	"\x0eScheduleStatus\x12/\n" +
+	"\bschedule\x18\x01 \x01(\v2\x13.dc.cut.v1.ScheduleR\bschedule\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\tR\x03job\x12\x17\n" +
+	"\anext_ms\x18\x03 \x01(\x03R\x06nextMs\x12+\n" +
+	"\x04last\x18\x04 \x01(\v2\x17.dc.cut.v1.ScheduledRunR\x04last\x121\n" +
+	"\acurrent\x18\x05 \x01(\v2\x17.dc.cut.v1.ScheduledRunR\acurrent\x12\x1a\n" +
+	"\bproblems\x18\x06 \x03(\tR\bproblems\"W\n" +
+	"\fScheduledRun\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +
+	"\bbegan_ms\x18\x03 \x01(\x03R\abeganMs2\x9c\x03\n" +
 	"\x06Backup\x122\n" +
 	"\x04Take\x12\x16.dc.cut.v1.TakeRequest\x1a\x0e.dc.cut.v1.Cut(\x010\x01\x124\n" +
 	"\x04Rows\x12\x16.dc.cut.v1.PageRequest\x1a\x14.dc.cut.v1.RowsReply\x128\n" +
@@ -1759,7 +2356,12 @@ const file_cut_proto_rawDesc = "" +
 	"\tReadBlock\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x19.dc.cut.v1.ReadBlockReply\x127\n" +
 	"\x05Files\x12\x17.dc.cut.v1.FilesRequest\x1a\x15.dc.cut.v1.FilesReply\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
-	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply2\x9f\x05\n" +
+	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply2\xf6\x01\n" +
+	"\tSchedules\x126\n" +
+	"\x03Set\x12\x1d.dc.cut.v1.SetScheduleRequest\x1a\x10.dc.cut.v1.Empty\x126\n" +
+	"\x06Remove\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x10.dc.cut.v1.Empty\x12=\n" +
+	"\x04Show\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x19.dc.cut.v1.ScheduleStatus\x12:\n" +
+	"\x05Begin\x12\x1a.dc.cut.v1.ScheduleRequest\x1a\x15.dc.cut.v1.BeginReply2\xd4\x05\n" +
 	"\x06Member\x123\n" +
 	"\x04Open\x12\x15.dc.cut.v1.CutRequest\x1a\x14.dc.cut.v1.OpenReply\x120\n" +
 	"\x05Pause\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
@@ -1772,7 +2374,8 @@ const file_cut_proto_rawDesc = "" +
 	"\x03Has\x12\x1b.dc.cut.v1.ReadBlockRequest\x1a\x13.dc.cut.v1.HasReply\x120\n" +
 	"\x05Close\x12\x15.dc.cut.v1.CutRequest\x1a\x10.dc.cut.v1.Empty\x12:\n" +
 	"\aSetLast\x12\x19.dc.cut.v1.SetLastRequest\x1a\x14.dc.cut.v1.LastReply\x124\n" +
-	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReplyB\x19Z\x17missingos/srv/cut/cutpbb\x06proto3"
+	"\x04Last\x12\x16.dc.cut.v1.LastRequest\x1a\x14.dc.cut.v1.LastReply\x123\n" +
+	"\x04Sees\x12\x16.dc.cut.v1.SeesRequest\x1a\x13.dc.cut.v1.HasReplyB\x19Z\x17missingos/srv/cut/cutpbb\x06proto3"
 
 var (
 	file_cut_proto_rawDescOnce sync.Once
@@ -1786,102 +2389,133 @@ func file_cut_proto_rawDescGZIP() []byte {
 	return file_cut_proto_rawDescData
 }
 
-var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_cut_proto_goTypes = []any{
-	(*Empty)(nil),            // 0: dc.cut.v1.Empty
-	(*TakeRequest)(nil),      // 1: dc.cut.v1.TakeRequest
-	(*Cut)(nil),              // 2: dc.cut.v1.Cut
-	(*Group)(nil),            // 3: dc.cut.v1.Group
-	(*PageRequest)(nil),      // 4: dc.cut.v1.PageRequest
-	(*RowsReply)(nil),        // 5: dc.cut.v1.RowsReply
-	(*Block)(nil),            // 6: dc.cut.v1.Block
-	(*BlocksReply)(nil),      // 7: dc.cut.v1.BlocksReply
-	(*ReadBlockRequest)(nil), // 8: dc.cut.v1.ReadBlockRequest
-	(*ReadBlockReply)(nil),   // 9: dc.cut.v1.ReadBlockReply
-	(*ScanRequest)(nil),      // 10: dc.cut.v1.ScanRequest
-	(*FilesRequest)(nil),     // 11: dc.cut.v1.FilesRequest
-	(*File)(nil),             // 12: dc.cut.v1.File
-	(*FilesReply)(nil),       // 13: dc.cut.v1.FilesReply
-	(*HasReply)(nil),         // 14: dc.cut.v1.HasReply
-	(*Record)(nil),           // 15: dc.cut.v1.Record
-	(*SetLastRequest)(nil),   // 16: dc.cut.v1.SetLastRequest
-	(*LastRequest)(nil),      // 17: dc.cut.v1.LastRequest
-	(*LastReply)(nil),        // 18: dc.cut.v1.LastReply
-	(*CutRequest)(nil),       // 19: dc.cut.v1.CutRequest
-	(*OpenReply)(nil),        // 20: dc.cut.v1.OpenReply
-	(*ResumeRequest)(nil),    // 21: dc.cut.v1.ResumeRequest
-	(*ResumeReply)(nil),      // 22: dc.cut.v1.ResumeReply
-	(*HoldRequest)(nil),      // 23: dc.cut.v1.HoldRequest
-	(*HoldReply)(nil),        // 24: dc.cut.v1.HoldReply
-	(*RenewRequest)(nil),     // 25: dc.cut.v1.RenewRequest
-	(*RenewReply)(nil),       // 26: dc.cut.v1.RenewReply
-	nil,                      // 27: dc.cut.v1.ResumeReply.FailedEntry
-	(*dcpb.Header)(nil),      // 28: dc.v1.Header
+	(*Empty)(nil),              // 0: dc.cut.v1.Empty
+	(*TakeRequest)(nil),        // 1: dc.cut.v1.TakeRequest
+	(*Cut)(nil),                // 2: dc.cut.v1.Cut
+	(*Group)(nil),              // 3: dc.cut.v1.Group
+	(*PageRequest)(nil),        // 4: dc.cut.v1.PageRequest
+	(*RowsReply)(nil),          // 5: dc.cut.v1.RowsReply
+	(*Block)(nil),              // 6: dc.cut.v1.Block
+	(*BlocksReply)(nil),        // 7: dc.cut.v1.BlocksReply
+	(*ReadBlockRequest)(nil),   // 8: dc.cut.v1.ReadBlockRequest
+	(*ReadBlockReply)(nil),     // 9: dc.cut.v1.ReadBlockReply
+	(*ScanRequest)(nil),        // 10: dc.cut.v1.ScanRequest
+	(*FilesRequest)(nil),       // 11: dc.cut.v1.FilesRequest
+	(*File)(nil),               // 12: dc.cut.v1.File
+	(*FilesReply)(nil),         // 13: dc.cut.v1.FilesReply
+	(*HasReply)(nil),           // 14: dc.cut.v1.HasReply
+	(*Record)(nil),             // 15: dc.cut.v1.Record
+	(*SetLastRequest)(nil),     // 16: dc.cut.v1.SetLastRequest
+	(*LastRequest)(nil),        // 17: dc.cut.v1.LastRequest
+	(*LastReply)(nil),          // 18: dc.cut.v1.LastReply
+	(*CutRequest)(nil),         // 19: dc.cut.v1.CutRequest
+	(*OpenReply)(nil),          // 20: dc.cut.v1.OpenReply
+	(*ResumeRequest)(nil),      // 21: dc.cut.v1.ResumeRequest
+	(*ResumeReply)(nil),        // 22: dc.cut.v1.ResumeReply
+	(*HoldRequest)(nil),        // 23: dc.cut.v1.HoldRequest
+	(*HoldReply)(nil),          // 24: dc.cut.v1.HoldReply
+	(*RenewRequest)(nil),       // 25: dc.cut.v1.RenewRequest
+	(*RenewReply)(nil),         // 26: dc.cut.v1.RenewReply
+	(*SeesRequest)(nil),        // 27: dc.cut.v1.SeesRequest
+	(*Schedule)(nil),           // 28: dc.cut.v1.Schedule
+	(*ScheduleSecrets)(nil),    // 29: dc.cut.v1.ScheduleSecrets
+	(*ScheduleRequest)(nil),    // 30: dc.cut.v1.ScheduleRequest
+	(*SetScheduleRequest)(nil), // 31: dc.cut.v1.SetScheduleRequest
+	(*BeginReply)(nil),         // 32: dc.cut.v1.BeginReply
+	(*ScheduleStatus)(nil),     // 33: dc.cut.v1.ScheduleStatus
+	(*ScheduledRun)(nil),       // 34: dc.cut.v1.ScheduledRun
+	nil,                        // 35: dc.cut.v1.ResumeReply.FailedEntry
+	nil,                        // 36: dc.cut.v1.ScheduleSecrets.VariablesEntry
+	(*dcpb.Header)(nil),        // 37: dc.v1.Header
 }
 var file_cut_proto_depIdxs = []int32{
 	3,  // 0: dc.cut.v1.Cut.groups:type_name -> dc.cut.v1.Group
-	28, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
+	37, // 1: dc.cut.v1.PageRequest.header:type_name -> dc.v1.Header
 	6,  // 2: dc.cut.v1.BlocksReply.blocks:type_name -> dc.cut.v1.Block
-	28, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
+	37, // 3: dc.cut.v1.ReadBlockRequest.header:type_name -> dc.v1.Header
 	6,  // 4: dc.cut.v1.ReadBlockRequest.block:type_name -> dc.cut.v1.Block
-	28, // 5: dc.cut.v1.ScanRequest.header:type_name -> dc.v1.Header
-	28, // 6: dc.cut.v1.FilesRequest.header:type_name -> dc.v1.Header
+	37, // 5: dc.cut.v1.ScanRequest.header:type_name -> dc.v1.Header
+	37, // 6: dc.cut.v1.FilesRequest.header:type_name -> dc.v1.Header
 	12, // 7: dc.cut.v1.FilesReply.files:type_name -> dc.cut.v1.File
-	28, // 8: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
-	15, // 9: dc.cut.v1.SetLastRequest.record:type_name -> dc.cut.v1.Record
-	28, // 10: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
-	15, // 11: dc.cut.v1.LastReply.record:type_name -> dc.cut.v1.Record
-	28, // 12: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
-	28, // 13: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
-	3,  // 14: dc.cut.v1.ResumeReply.marked:type_name -> dc.cut.v1.Group
-	27, // 15: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
-	3,  // 16: dc.cut.v1.ResumeReply.listed:type_name -> dc.cut.v1.Group
-	28, // 17: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
-	3,  // 18: dc.cut.v1.HoldRequest.groups:type_name -> dc.cut.v1.Group
-	28, // 19: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
-	1,  // 20: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
-	4,  // 21: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 22: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
-	8,  // 23: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
-	11, // 24: dc.cut.v1.Backup.Files:input_type -> dc.cut.v1.FilesRequest
-	16, // 25: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	17, // 26: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
-	19, // 27: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
-	19, // 28: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
-	21, // 29: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
-	23, // 30: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
-	25, // 31: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
-	4,  // 32: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
-	4,  // 33: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
-	10, // 34: dc.cut.v1.Member.Scan:input_type -> dc.cut.v1.ScanRequest
-	8,  // 35: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
-	19, // 36: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
-	16, // 37: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
-	17, // 38: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
-	2,  // 39: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
-	5,  // 40: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 41: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
-	9,  // 42: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
-	13, // 43: dc.cut.v1.Backup.Files:output_type -> dc.cut.v1.FilesReply
-	18, // 44: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
-	18, // 45: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
-	20, // 46: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
-	0,  // 47: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
-	22, // 48: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
-	24, // 49: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
-	26, // 50: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
-	5,  // 51: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
-	7,  // 52: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
-	5,  // 53: dc.cut.v1.Member.Scan:output_type -> dc.cut.v1.RowsReply
-	14, // 54: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
-	0,  // 55: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
-	18, // 56: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
-	18, // 57: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
-	39, // [39:58] is the sub-list for method output_type
-	20, // [20:39] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	15, // 8: dc.cut.v1.Record.others:type_name -> dc.cut.v1.Record
+	37, // 9: dc.cut.v1.SetLastRequest.header:type_name -> dc.v1.Header
+	15, // 10: dc.cut.v1.SetLastRequest.record:type_name -> dc.cut.v1.Record
+	37, // 11: dc.cut.v1.LastRequest.header:type_name -> dc.v1.Header
+	15, // 12: dc.cut.v1.LastReply.record:type_name -> dc.cut.v1.Record
+	37, // 13: dc.cut.v1.CutRequest.header:type_name -> dc.v1.Header
+	37, // 14: dc.cut.v1.ResumeRequest.header:type_name -> dc.v1.Header
+	3,  // 15: dc.cut.v1.ResumeReply.marked:type_name -> dc.cut.v1.Group
+	35, // 16: dc.cut.v1.ResumeReply.failed:type_name -> dc.cut.v1.ResumeReply.FailedEntry
+	3,  // 17: dc.cut.v1.ResumeReply.listed:type_name -> dc.cut.v1.Group
+	37, // 18: dc.cut.v1.HoldRequest.header:type_name -> dc.v1.Header
+	3,  // 19: dc.cut.v1.HoldRequest.groups:type_name -> dc.cut.v1.Group
+	37, // 20: dc.cut.v1.RenewRequest.header:type_name -> dc.v1.Header
+	37, // 21: dc.cut.v1.SeesRequest.header:type_name -> dc.v1.Header
+	36, // 22: dc.cut.v1.ScheduleSecrets.variables:type_name -> dc.cut.v1.ScheduleSecrets.VariablesEntry
+	37, // 23: dc.cut.v1.ScheduleRequest.header:type_name -> dc.v1.Header
+	37, // 24: dc.cut.v1.SetScheduleRequest.header:type_name -> dc.v1.Header
+	28, // 25: dc.cut.v1.SetScheduleRequest.schedule:type_name -> dc.cut.v1.Schedule
+	29, // 26: dc.cut.v1.SetScheduleRequest.secrets:type_name -> dc.cut.v1.ScheduleSecrets
+	28, // 27: dc.cut.v1.BeginReply.schedule:type_name -> dc.cut.v1.Schedule
+	29, // 28: dc.cut.v1.BeginReply.secrets:type_name -> dc.cut.v1.ScheduleSecrets
+	28, // 29: dc.cut.v1.ScheduleStatus.schedule:type_name -> dc.cut.v1.Schedule
+	34, // 30: dc.cut.v1.ScheduleStatus.last:type_name -> dc.cut.v1.ScheduledRun
+	34, // 31: dc.cut.v1.ScheduleStatus.current:type_name -> dc.cut.v1.ScheduledRun
+	1,  // 32: dc.cut.v1.Backup.Take:input_type -> dc.cut.v1.TakeRequest
+	4,  // 33: dc.cut.v1.Backup.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 34: dc.cut.v1.Backup.Blocks:input_type -> dc.cut.v1.PageRequest
+	8,  // 35: dc.cut.v1.Backup.ReadBlock:input_type -> dc.cut.v1.ReadBlockRequest
+	11, // 36: dc.cut.v1.Backup.Files:input_type -> dc.cut.v1.FilesRequest
+	16, // 37: dc.cut.v1.Backup.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 38: dc.cut.v1.Backup.Last:input_type -> dc.cut.v1.LastRequest
+	31, // 39: dc.cut.v1.Schedules.Set:input_type -> dc.cut.v1.SetScheduleRequest
+	30, // 40: dc.cut.v1.Schedules.Remove:input_type -> dc.cut.v1.ScheduleRequest
+	30, // 41: dc.cut.v1.Schedules.Show:input_type -> dc.cut.v1.ScheduleRequest
+	30, // 42: dc.cut.v1.Schedules.Begin:input_type -> dc.cut.v1.ScheduleRequest
+	19, // 43: dc.cut.v1.Member.Open:input_type -> dc.cut.v1.CutRequest
+	19, // 44: dc.cut.v1.Member.Pause:input_type -> dc.cut.v1.CutRequest
+	21, // 45: dc.cut.v1.Member.Resume:input_type -> dc.cut.v1.ResumeRequest
+	23, // 46: dc.cut.v1.Member.Hold:input_type -> dc.cut.v1.HoldRequest
+	25, // 47: dc.cut.v1.Member.Renew:input_type -> dc.cut.v1.RenewRequest
+	4,  // 48: dc.cut.v1.Member.Rows:input_type -> dc.cut.v1.PageRequest
+	4,  // 49: dc.cut.v1.Member.Blocks:input_type -> dc.cut.v1.PageRequest
+	10, // 50: dc.cut.v1.Member.Scan:input_type -> dc.cut.v1.ScanRequest
+	8,  // 51: dc.cut.v1.Member.Has:input_type -> dc.cut.v1.ReadBlockRequest
+	19, // 52: dc.cut.v1.Member.Close:input_type -> dc.cut.v1.CutRequest
+	16, // 53: dc.cut.v1.Member.SetLast:input_type -> dc.cut.v1.SetLastRequest
+	17, // 54: dc.cut.v1.Member.Last:input_type -> dc.cut.v1.LastRequest
+	27, // 55: dc.cut.v1.Member.Sees:input_type -> dc.cut.v1.SeesRequest
+	2,  // 56: dc.cut.v1.Backup.Take:output_type -> dc.cut.v1.Cut
+	5,  // 57: dc.cut.v1.Backup.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 58: dc.cut.v1.Backup.Blocks:output_type -> dc.cut.v1.BlocksReply
+	9,  // 59: dc.cut.v1.Backup.ReadBlock:output_type -> dc.cut.v1.ReadBlockReply
+	13, // 60: dc.cut.v1.Backup.Files:output_type -> dc.cut.v1.FilesReply
+	18, // 61: dc.cut.v1.Backup.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 62: dc.cut.v1.Backup.Last:output_type -> dc.cut.v1.LastReply
+	0,  // 63: dc.cut.v1.Schedules.Set:output_type -> dc.cut.v1.Empty
+	0,  // 64: dc.cut.v1.Schedules.Remove:output_type -> dc.cut.v1.Empty
+	33, // 65: dc.cut.v1.Schedules.Show:output_type -> dc.cut.v1.ScheduleStatus
+	32, // 66: dc.cut.v1.Schedules.Begin:output_type -> dc.cut.v1.BeginReply
+	20, // 67: dc.cut.v1.Member.Open:output_type -> dc.cut.v1.OpenReply
+	0,  // 68: dc.cut.v1.Member.Pause:output_type -> dc.cut.v1.Empty
+	22, // 69: dc.cut.v1.Member.Resume:output_type -> dc.cut.v1.ResumeReply
+	24, // 70: dc.cut.v1.Member.Hold:output_type -> dc.cut.v1.HoldReply
+	26, // 71: dc.cut.v1.Member.Renew:output_type -> dc.cut.v1.RenewReply
+	5,  // 72: dc.cut.v1.Member.Rows:output_type -> dc.cut.v1.RowsReply
+	7,  // 73: dc.cut.v1.Member.Blocks:output_type -> dc.cut.v1.BlocksReply
+	5,  // 74: dc.cut.v1.Member.Scan:output_type -> dc.cut.v1.RowsReply
+	14, // 75: dc.cut.v1.Member.Has:output_type -> dc.cut.v1.HasReply
+	0,  // 76: dc.cut.v1.Member.Close:output_type -> dc.cut.v1.Empty
+	18, // 77: dc.cut.v1.Member.SetLast:output_type -> dc.cut.v1.LastReply
+	18, // 78: dc.cut.v1.Member.Last:output_type -> dc.cut.v1.LastReply
+	14, // 79: dc.cut.v1.Member.Sees:output_type -> dc.cut.v1.HasReply
+	56, // [56:80] is the sub-list for method output_type
+	32, // [32:56] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_cut_proto_init() }
@@ -1895,9 +2529,9 @@ func file_cut_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cut_proto_rawDesc), len(file_cut_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   37,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_cut_proto_goTypes,
 		DependencyIndexes: file_cut_proto_depIdxs,

@@ -354,6 +354,230 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
+	Schedules_Set_FullMethodName    = "/dc.cut.v1.Schedules/Set"
+	Schedules_Remove_FullMethodName = "/dc.cut.v1.Schedules/Remove"
+	Schedules_Show_FullMethodName   = "/dc.cut.v1.Schedules/Show"
+	Schedules_Begin_FullMethodName  = "/dc.cut.v1.Schedules/Begin"
+)
+
+// SchedulesClient is the client API for Schedules service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Schedules is served on the admin socket. It keeps the cluster's one schedule of backups.
+type SchedulesClient interface {
+	// Set replaces the schedule, and starts its first backup.
+	Set(ctx context.Context, in *SetScheduleRequest, opts ...grpc.CallOption) (*Empty, error)
+	Remove(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*Empty, error)
+	Show(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*ScheduleStatus, error)
+	// Begin gives a scheduled run what it needs.
+	Begin(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*BeginReply, error)
+}
+
+type schedulesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewSchedulesClient(cc grpc.ClientConnInterface) SchedulesClient {
+	return &schedulesClient{cc}
+}
+
+func (c *schedulesClient) Set(ctx context.Context, in *SetScheduleRequest, opts ...grpc.CallOption) (*Empty, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Empty)
+	err := c.cc.Invoke(ctx, Schedules_Set_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *schedulesClient) Remove(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*Empty, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Empty)
+	err := c.cc.Invoke(ctx, Schedules_Remove_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *schedulesClient) Show(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*ScheduleStatus, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ScheduleStatus)
+	err := c.cc.Invoke(ctx, Schedules_Show_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *schedulesClient) Begin(ctx context.Context, in *ScheduleRequest, opts ...grpc.CallOption) (*BeginReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BeginReply)
+	err := c.cc.Invoke(ctx, Schedules_Begin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// SchedulesServer is the server API for Schedules service.
+// All implementations must embed UnimplementedSchedulesServer
+// for forward compatibility.
+//
+// Schedules is served on the admin socket. It keeps the cluster's one schedule of backups.
+type SchedulesServer interface {
+	// Set replaces the schedule, and starts its first backup.
+	Set(context.Context, *SetScheduleRequest) (*Empty, error)
+	Remove(context.Context, *ScheduleRequest) (*Empty, error)
+	Show(context.Context, *ScheduleRequest) (*ScheduleStatus, error)
+	// Begin gives a scheduled run what it needs.
+	Begin(context.Context, *ScheduleRequest) (*BeginReply, error)
+	mustEmbedUnimplementedSchedulesServer()
+}
+
+// UnimplementedSchedulesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedSchedulesServer struct{}
+
+func (UnimplementedSchedulesServer) Set(context.Context, *SetScheduleRequest) (*Empty, error) {
+	return nil, status.Error(codes.Unimplemented, "method Set not implemented")
+}
+func (UnimplementedSchedulesServer) Remove(context.Context, *ScheduleRequest) (*Empty, error) {
+	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedSchedulesServer) Show(context.Context, *ScheduleRequest) (*ScheduleStatus, error) {
+	return nil, status.Error(codes.Unimplemented, "method Show not implemented")
+}
+func (UnimplementedSchedulesServer) Begin(context.Context, *ScheduleRequest) (*BeginReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Begin not implemented")
+}
+func (UnimplementedSchedulesServer) mustEmbedUnimplementedSchedulesServer() {}
+func (UnimplementedSchedulesServer) testEmbeddedByValue()                   {}
+
+// UnsafeSchedulesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to SchedulesServer will
+// result in compilation errors.
+type UnsafeSchedulesServer interface {
+	mustEmbedUnimplementedSchedulesServer()
+}
+
+func RegisterSchedulesServer(s grpc.ServiceRegistrar, srv SchedulesServer) {
+	// If the following call panics, it indicates UnimplementedSchedulesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Schedules_ServiceDesc, srv)
+}
+
+func _Schedules_Set_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetScheduleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).Set(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_Set_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).Set(ctx, req.(*SetScheduleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Schedules_Remove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ScheduleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).Remove(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_Remove_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).Remove(ctx, req.(*ScheduleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Schedules_Show_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ScheduleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).Show(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_Show_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).Show(ctx, req.(*ScheduleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Schedules_Begin_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ScheduleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).Begin(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_Begin_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).Begin(ctx, req.(*ScheduleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Schedules_ServiceDesc is the grpc.ServiceDesc for Schedules service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Schedules_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "dc.cut.v1.Schedules",
+	HandlerType: (*SchedulesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Set",
+			Handler:    _Schedules_Set_Handler,
+		},
+		{
+			MethodName: "Remove",
+			Handler:    _Schedules_Remove_Handler,
+		},
+		{
+			MethodName: "Show",
+			Handler:    _Schedules_Show_Handler,
+		},
+		{
+			MethodName: "Begin",
+			Handler:    _Schedules_Begin_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "cut.proto",
+}
+
+const (
 	Member_Open_FullMethodName    = "/dc.cut.v1.Member/Open"
 	Member_Pause_FullMethodName   = "/dc.cut.v1.Member/Pause"
 	Member_Resume_FullMethodName  = "/dc.cut.v1.Member/Resume"
@@ -366,6 +590,7 @@ const (
 	Member_Close_FullMethodName   = "/dc.cut.v1.Member/Close"
 	Member_SetLast_FullMethodName = "/dc.cut.v1.Member/SetLast"
 	Member_Last_FullMethodName    = "/dc.cut.v1.Member/Last"
+	Member_Sees_FullMethodName    = "/dc.cut.v1.Member/Sees"
 )
 
 // MemberClient is the client API for Member service.
@@ -393,6 +618,8 @@ type MemberClient interface {
 	Close(ctx context.Context, in *CutRequest, opts ...grpc.CallOption) (*Empty, error)
 	SetLast(ctx context.Context, in *SetLastRequest, opts ...grpc.CallOption) (*LastReply, error)
 	Last(ctx context.Context, in *LastRequest, opts ...grpc.CallOption) (*LastReply, error)
+	// Sees tells whether the node finds certain backups in a directory. It is asked when a schedule is set.
+	Sees(ctx context.Context, in *SeesRequest, opts ...grpc.CallOption) (*HasReply, error)
 }
 
 type memberClient struct {
@@ -532,6 +759,16 @@ func (c *memberClient) Last(ctx context.Context, in *LastRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *memberClient) Sees(ctx context.Context, in *SeesRequest, opts ...grpc.CallOption) (*HasReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HasReply)
+	err := c.cc.Invoke(ctx, Member_Sees_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -557,6 +794,8 @@ type MemberServer interface {
 	Close(context.Context, *CutRequest) (*Empty, error)
 	SetLast(context.Context, *SetLastRequest) (*LastReply, error)
 	Last(context.Context, *LastRequest) (*LastReply, error)
+	// Sees tells whether the node finds certain backups in a directory. It is asked when a schedule is set.
+	Sees(context.Context, *SeesRequest) (*HasReply, error)
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -602,6 +841,9 @@ func (UnimplementedMemberServer) SetLast(context.Context, *SetLastRequest) (*Las
 }
 func (UnimplementedMemberServer) Last(context.Context, *LastRequest) (*LastReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Last not implemented")
+}
+func (UnimplementedMemberServer) Sees(context.Context, *SeesRequest) (*HasReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sees not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -833,6 +1075,24 @@ func _Member_Last_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_Sees_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SeesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).Sees(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_Sees_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).Sees(ctx, req.(*SeesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -883,6 +1143,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Last",
 			Handler:    _Member_Last_Handler,
+		},
+		{
+			MethodName: "Sees",
+			Handler:    _Member_Sees_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

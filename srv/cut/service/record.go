@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
@@ -21,6 +23,8 @@ const (
 	lastFile = "last.json"
 	// maxRecordBytes bounds the destination and the name of a record together.
 	maxRecordBytes = 8 * dc.KiB
+	// maxDestinations is how many destinations a record remembers.
+	maxDestinations = 32
 )
 
 // A recordFile is a node's copy of the record of the last backup. The other nodes have theirs, so one that is lost or
@@ -95,7 +99,26 @@ func (m *Member) Last(_ context.Context, req *cutpb.LastRequest) (*cutpb.LastRep
 
 // SetLast implements cutpb.BackupServer. It succeeds if any node has stored the record.
 func (c *Coordinator) SetLast(ctx context.Context, req *cutpb.SetLastRequest) (*cutpb.LastReply, error) {
+	before, err := c.Last(ctx, &cutpb.LastRequest{})
+	if err != nil {
+		return nil, err
+	}
+	if req.Record != nil {
+		req.Record.Others = otherDestinations(before.Record, req.Record.Destination)
+	}
 	return c.latest(ctx, tree.Call{Method: cutpb.Member_SetLast_FullMethodName, Request: req, Timeout: slowCallTimeout})
+}
+
+// otherDestinations lists what a record, which may be nil, knows of all destinations but one.
+func otherDestinations(r *cutpb.Record, destination string) []*cutpb.Record {
+	if r == nil {
+		return nil
+	}
+	r = proto.CloneOf(r)
+	all := append([]*cutpb.Record{r}, r.Others...)
+	r.Others = nil
+	all = slices.DeleteFunc(all, func(other *cutpb.Record) bool { return other.Destination == destination })
+	return all[:min(len(all), maxDestinations-1)]
 }
 
 // Last implements cutpb.BackupServer.

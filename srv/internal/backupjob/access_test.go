@@ -35,6 +35,9 @@ func TestWhichTasksMayMakeBackups(t *testing.T) {
 		{"denied", 0, admin, host, take, false},
 		{"without-host", 0, admin, &jobspec.Spec{}, take, false},
 		{"service", 0, admin, &jobspec.Spec{Host: true, Kind: work.Job_SYSTEM}, take, false},
+		{Name, 0, 0, host, cutpb.Schedules_Begin_FullMethodName, true},
+		{Name, 0, 0, host, cutpb.Schedules_Set_FullMethodName, false},
+		{"not-the-schedule", 0, 0, host, cutpb.Schedules_Begin_FullMethodName, false},
 		{"another-call", 0, 0, host, dcpb.Admin_Token_FullMethodName, false},
 	} {
 		task := dc.Principal{UID: tt.uid, Job: tt.job, Via: &dc.Delegation{Subject: tt.submitter, JobID: 1, Believed: true}}

@@ -37,9 +37,20 @@ func (b *set) backupTree() tree.Tree {
 	}}
 }
 
-// backupJobsTree lets jobs make backups. It uses the jobs tree, and has no directory.
+// backupJobsTree lets jobs make backups, and serves their schedule. It uses the jobs tree, and has no directory.
 func (b *set) backupJobsTree() tree.Tree {
 	return tree.Tree{Name: "backup-jobs", Open: func(env *tree.Env) (tree.Parts, error) {
+		dir, err := filepath.Abs(env.Dir)
+		if err != nil {
+			return tree.Parts{}, err
+		}
+		b.tasks.Extend(driver.Extension{Env: func(t *driver.Task) map[string]string {
+			if t.Job != backupjob.Name || !t.Spec.Host {
+				return nil
+			}
+			return map[string]string{"DC_DIR": dir} // so that its dcctl calls this daemon
+		}})
+		schedules := backupjob.NewService(env, b.jobs, authClient(env))
 		admit := func(uid, pid uint32, method string) (dc.Principal, bool) {
 			t := b.tasks.HostTask(pid, func(t *driver.Task) bool { return t.Owner.Uid == uid && t.Spec != nil })
 			if t == nil {
@@ -48,6 +59,6 @@ func (b *set) backupJobsTree() tree.Tree {
 			task := dc.Principal{UID: uid, Node: env.Node, PID: pid, Job: t.Job, Via: t.Via}
 			return task, backupjob.MayCall(env.Auth.Rules(), task, t.Spec, method)
 		}
-		return tree.Parts{AdmitTask: admit}, nil
+		return tree.Parts{RegisterAdmin: schedules.Register, AdmitTask: admit}, nil
 	}}
 }
