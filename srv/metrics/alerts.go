@@ -65,7 +65,7 @@ func mergeAlerts(
 	for _, m := range missing {
 		if isSilent(m) {
 			silent[uint64(m.Node.ID)] = true
-			found = append(found, nodeDown(m.Node.Name, "it does not answer "+self))
+			found = append(found, nodeDown(m.Node.ID, m.Node.Name, "it does not answer "+self))
 		}
 	}
 	for _, a := range answers {

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/noderef"
 	"missingos/srv/dcpb"
 	"missingos/srv/internal/backupjob"
 	"missingos/srv/tree"
@@ -38,9 +39,9 @@ func alert(severity Severity, name, subject, problem, action string) *dcpb.Metri
 	}
 }
 
-func nodeDown(name, problem string) *dcpb.MetricsAlert {
+func nodeDown(id dc.NodeID, name, problem string) *dcpb.MetricsAlert {
 	return alert(Critical, AlertNodeDown, name, problem,
-		"start dcd there or repair its network; if it is gone for good, run `dcctl node rm "+name+"`")
+		"start dcd there or repair its network; if it is gone for good, run `dcctl node rm "+noderef.Name(id, name)+"`")
 }
 
 func noQuorum(group, problem string) *dcpb.MetricsAlert {

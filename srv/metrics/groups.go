@@ -98,7 +98,7 @@ func (ob *observer) group(ctx context.Context, o *observation, st tree.ReplicaSt
 	for _, m := range g.members {
 		if m.Down {
 			o.add(nodeUp, 0, m.Name)
-			ob.raise(o, 0, nodeDown(m.Name, "the leader of the meta group does not hear from it"))
+			ob.raise(o, 0, nodeDown(m.ID, m.Name, "the leader of the meta group does not hear from it"))
 		} else {
 			o.add(nodeUp, 1, m.Name)
 		}

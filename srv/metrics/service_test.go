@@ -307,7 +307,7 @@ func TestMergeAlerts(t *testing.T) {
 		return g
 	}
 	reported := []*dcpb.MetricsAlert{
-		nodeDown("n1", "it has answered since"), nodeDown("n2", "again"),
+		nodeDown(1, "n1", "it has answered since"), nodeDown(2, "n2", "again"),
 		{Severity: "warning", Name: "link-down", Subject: "n1->n2", UnlessSilent: 2},
 	}
 	for i := range MaxAlertsOfAKind + 5 {

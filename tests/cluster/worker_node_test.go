@@ -31,7 +31,7 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.cut.v1.Backup", "Take", "Rows", "Blocks", "ReadBlock", "Files", "SetLast",
 		"Last")
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Status", "Token", "Drain", "MoveGroup", "CompareGroup", "Remove",
-		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner")
+		"DataStatus", "DataCheck", "DataGroups", "DataMove", "DataPlanner", "Replicas")
 	everyMethod(rows, socketOnly, "dc.v1.Disks", "List", "Change")
 	everyMethod(rows, closed, "dc.restore.v1.Leader", "Walk", "Adopt", "End")
 	everyMethod(rows, socketOnly, "dc.restore.v1.Blocks", "Space", "Walk", "Put", "End")
@@ -53,7 +53,7 @@ func init() {
 	everyMethod(rows, socketOnly, "dc.v1.Admin", "Tokens", "RevokeToken")
 	everyMethod(rows, closed, "dc.v1.Meta", "Tokens", "RevokeToken")
 	everyMethod(rows, closed, "dc.v1.Meta", "NodeChanges", "MintToken", "Admit", "SetNode", "RemoveNode", "MoveGroup",
-		"GroupStarted", "Finalize", "DataGroups")
+		"GroupStarted", "Finalize", "DataGroups", "Replicas")
 	everyMethod(rows, asNode, "dc.v1.Meta", "Register", "Heartbeat", "Watch", "Status", "Finalized")
 	everyMethod(rows, whileBusy, "dc.v1.Meta", "Descriptor", "ListDescriptors")
 	everyMethod(rows, asUser, "dc.v1.Meta", "TopicGroups", "KVGroups", "CreateDescriptor", "SetPerm", "MarkDropping",
