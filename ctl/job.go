@@ -43,11 +43,15 @@ func singleJobCommands() []*Command {
 		},
 		{
 			Noun: "job", Verb: "ls", Short: "list the jobs", Long: "With plain tools: cat /dc/jobs/.dc/ps", Example: "dcctl job ls",
-			Run: func(_ context.Context, env *Env, _ any, args []string) error {
+			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				if len(args) > 0 {
 					return usagef("job ls takes no arguments")
 				}
-				return env.printTable("jobs/.dc/ps")
+				jobs, err := env.readJobs(ctx)
+				if err != nil {
+					return err
+				}
+				return jobs.print(env.Stdout, env.JSON)
 			},
 		},
 		{

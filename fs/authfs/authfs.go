@@ -87,6 +87,7 @@ func New(cfg Config) synth.Dir {
 		{Name: "ctl", Node: t.ctlFile()},
 		{Name: "groups", Node: groupsDir{t}},
 		{Name: "login", Node: t.loginFile()},
+		{Name: "names.json", Node: t.namesFile()},
 		{Name: "policy", Node: t.document("policy", dc.MaxPolicyBytes)},
 		{Name: "protocols", Node: t.protocolsDir()},
 		{Name: "sessions", Node: t.sessionsFile("sessions", sessionLine)},

@@ -51,6 +51,7 @@ var controlFiles = []controlFile{
 	{"auth/ctl", everybody, rootOnly, "mode open"},
 	{"auth/groups/admin", everybody, rootOnly, noWrite},
 	{"auth/login", everybody, everybody, "statement root"},
+	{"auth/names.json", everybody, nobody, ""},
 	{"auth/policy", everybody, rootOnly, noWrite},
 	{"auth/protocols/etcd/ca.pem", everybody, nobody, ""},
 	{"auth/protocols/etcd/ctl", everybody, rootOnly, "stop"},
