@@ -21,6 +21,8 @@ func nodeCommands() []*Command {
 			Example: "dcctl node ls", Run: runNodeLs,
 		},
 		nodeTokenCommand(),
+		nodeTokensCommand(),
+		nodeRevokeCommand(),
 		emptyCommand("drain", "move a node's tasks, leaderships and replicas to other nodes",
 			"Leaderships move at once. Replicas move one by one, as long as other nodes can take them, and tasks "+
 				"move as their jobs allow. Blocks of /dc/data are copied to other nodes before they are deleted; "+

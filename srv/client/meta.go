@@ -192,6 +192,7 @@ type TokenTerms struct {
 	Uses   uint32 // 0 means one
 	Worker bool
 	Labels map[string]string // of the workers
+	Maker  *uint32           // the uid of the administrator with whose rights the token ends, if any
 }
 
 // MintTokenWith is MintToken with all terms.
@@ -205,11 +206,16 @@ func (m *Meta) MintTokenWith(ctx context.Context, hash []byte, t TokenTerms) (ti
 	mint := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		req := &dcpb.MetaMintTokenRequest{
 			Header: h, Hash: hash, TtlMs: t.Life.Milliseconds(), Uses: t.Uses, Worker: t.Worker, Labels: t.Labels,
+			Maker: t.Maker,
 		}
 		reply, err = dcpb.NewMetaClient(cc).MintToken(ctx, req)
 		return err
 	}
-	if err := m.c.Mutate(ctx, dc.MetaGroup, mint); err != nil {
+	err := m.c.Mutate(ctx, dc.MetaGroup, mint)
+	for dc.KindOf(err) == dc.Conflict && ctx.Err() == nil { // a change of users came first, and this had no effect
+		err = m.c.Mutate(ctx, dc.MetaGroup, mint)
+	}
+	if err != nil {
 		return time.Time{}, err
 	}
 	if t.Uses > 1 && reply.Uses != t.Uses {

@@ -40,12 +40,12 @@ func (s *Service) MintToken(ctx context.Context, req *dcpb.MetaMintTokenRequest)
 		return nil, err
 	}
 	expires := t.replica.Clock() + life.Milliseconds()
+	op := &command.MetaMintToken{Hash: req.Hash, ExpiresMs: expires, Uses: uses, Worker: req.Worker, Labels: req.Labels}
+	if err := s.recordMaker(ctx, t, op, req.Maker); err != nil {
+		return nil, err
+	}
 	_, err = t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
-		Op: &command.MetaCommand_MintToken{
-			MintToken: &command.MetaMintToken{
-				Hash: req.Hash, ExpiresMs: expires, Uses: uses, Worker: req.Worker, Labels: req.Labels,
-			},
-		},
+		Op: &command.MetaCommand_MintToken{MintToken: op},
 	})
 	if err != nil {
 		return nil, err

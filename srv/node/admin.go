@@ -16,9 +16,9 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
-	"missingos/srv/rpc"
 )
 
 // SocketName is the admin socket in a node's directory.
@@ -108,13 +108,30 @@ func (a *adminServer) Token(ctx context.Context, req *dcpb.AdminTokenRequest) (*
 	t := pki.NewToken(a.n.id.Fingerprint(), addresses)
 	life := time.Duration(req.TtlMs) * time.Millisecond
 	terms := client.TokenTerms{Life: life, Uses: req.Uses, Worker: req.Worker, Labels: req.Labels}
-	expires, err := a.n.meta.MintTokenWith(ctx, pki.Hash(t.Secret[:]), terms)
+	if user, _ := ctx.Value(socketUserKey{}).(socketUser); user.revocable {
+		terms.Maker = new(policy.Subject(user.Principal))
+	}
+	hash := pki.Hash(t.Secret[:])
+	expires, err := a.n.meta.MintTokenWith(ctx, hash, terms)
 	if err != nil {
 		return nil, err
 	}
 	return &dcpb.AdminTokenReply{
-		Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses, Worker: req.Worker,
+		Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses, Worker: req.Worker, Id: pki.TokenID(hash),
 	}, nil
+}
+
+// Tokens lists the join tokens that are still valid.
+func (a *adminServer) Tokens(ctx context.Context, _ *dcpb.AdminTokensRequest) (*dcpb.AdminTokensReply, error) {
+	tokens, err := a.n.meta.Tokens(ctx)
+	return &dcpb.AdminTokensReply{Tokens: tokens}, err
+}
+
+// RevokeToken ends a join token.
+func (a *adminServer) RevokeToken(
+	ctx context.Context, req *dcpb.AdminRevokeTokenRequest,
+) (*dcpb.AdminRevokeTokenReply, error) {
+	return &dcpb.AdminRevokeTokenReply{}, a.n.meta.RevokeToken(ctx, req.Id)
 }
 
 // Drain sets or clears a node's drain mark, or begins to decommission it.
@@ -169,20 +186,7 @@ func listenUnix(dir string) (net.Listener, error) {
 
 func newAdminServer(n *Node) *grpc.Server {
 	creds := peerCreds{inProcess: n.cfg.AdminListener != nil}
-	s := grpc.NewServer(grpc.Creds(creds), grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		if err := n.admitToSocket(ctx, info.FullMethod); err != nil {
-			return nil, rpc.ToStatus(err)
-		}
-		ctx, cancel := leaveTimeToAnswer(ctx)
-		defer cancel()
-		resp, err := next(ctx, req)
-		return resp, rpc.ToStatus(err)
-	}), grpc.StreamInterceptor(func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-		if err := n.admitToSocket(s.Context(), info.FullMethod); err != nil {
-			return rpc.ToStatus(err)
-		}
-		return rpc.ToStatus(next(srv, s))
-	}))
+	s := grpc.NewServer(grpc.Creds(creds), grpc.UnaryInterceptor(n.serveCall), grpc.StreamInterceptor(n.serveStream))
 	dcpb.RegisterAdminServer(daemonServices{s, n.id.Node}, &adminServer{n.trees.admin, n})
 	dcpb.RegisterUpgradeServer(daemonServices{s, n.id.Node}, upgradeServer{n: n})
 	for _, t := range n.trees.opened {

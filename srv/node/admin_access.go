@@ -3,9 +3,9 @@ package node
 import (
 	"context"
 	"os"
-	"strings"
 
 	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -25,6 +25,7 @@ var socketCalls = map[string]socketCall{
 	dcpb.Admin_DataStatus_FullMethodName: {public: true},
 	dcpb.Authority_Status_FullMethodName: {public: true},
 	dcpb.Admin_DataGroups_FullMethodName: {quiet: true},
+	dcpb.Admin_Tokens_FullMethodName:     {quiet: true},
 	dcpb.Disks_List_FullMethodName:       {quiet: true},
 	dcpb.Usage_Report_FullMethodName:     {quiet: true},
 	dcpb.Upgrade_Describe_FullMethodName: {onWorker: true, quiet: true},
@@ -40,23 +41,32 @@ var socketCalls = map[string]socketCall{
 	"/dc.cut.v1.Schedules/Show":       {quiet: true},
 }
 
+// A socketUser is a caller that has been admitted.
+type socketUser struct {
+	dc.Principal
+	// revocable says that it has its right from /dc/auth, and not as root or as the daemon's user in mode open.
+	revocable bool
+}
+
+type socketUserKey struct{}
+
 // admitToSocket is the one place that says who may do what through the admin socket. Its handlers act as the daemon.
-func (n *Node) admitToSocket(ctx context.Context, method string) error {
+// req is for the audit of a refusal, and nil for a stream.
+func (n *Node) admitToSocket(ctx context.Context, method string, req proto.Message) (socketUser, error) {
 	caller, known := socketPeer(ctx)
 	call, byUID := socketCalls[method], mayAdminister(ctx, method)
 	if !known || call.public {
-		return byUID
+		return socketUser{}, byUID
 	}
 	if n.isWorker() && !call.onWorker {
-		return dc.Errorf(dc.Denied, "", "", "node %s is a worker; run this on a full member", n.id.Name)
+		return socketUser{}, dc.Errorf(dc.Denied, "", "", "node %s is a worker; run this on a full member", n.id.Name)
 	}
-	who := n.auth.Identify(dc.Principal{UID: caller.uid, Node: n.id.Node})
+	who := n.auth.Identify(dc.Principal{UID: caller.uid, PID: caller.pid, Node: n.id.Node})
 	rules := n.auth.Rules()
 	open := !rules.Enforce()
 	// In mode open the policy knows root as an administrator, but not an ordinary user who runs the daemon, nor the
 	// root of a worker, who may restart and examine it.
 	ownsNode := open && byUID == nil && (who.Via.Anonymous || caller.uid != 0 && !who.Via.Narrowed)
-	name := method[strings.LastIndexByte(method, '.')+1:] // such as "Admin/Token"
 	// The login need not be confirmed, so that an outage of the meta group can be examined and repaired.
 	d := rules.Decide(who, dc.VerbAdmin, "", false)
 	if !d.Allow && !ownsNode {
@@ -67,16 +77,13 @@ func (n *Node) admitToSocket(ctx context.Context, method string) error {
 		}
 	}
 	if !d.Allow && !ownsNode {
-		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: d.Why})
+		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: n.describeCall(method, req), Result: d.Why})
 		if open && byUID != nil {
-			return byUID
+			return socketUser{}, byUID
 		}
-		return dc.Errorf(dc.Denied, "", "", "%s", d.Why)
+		return socketUser{}, dc.Errorf(dc.Denied, "", "", "%s", d.Why)
 	}
-	if !call.quiet {
-		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: "ok"})
-	}
-	return nil
+	return socketUser{who, d.Allow && (who.UID != 0 || who.Via != nil && !who.Via.Believed)}, nil
 }
 
 // mayAdminister goes by the caller's local uid alone: root and the daemon's user may do everything, others may look.

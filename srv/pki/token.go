@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/hex"
 	"strings"
 
 	"missingos/srv/dc"
@@ -55,3 +56,6 @@ func ParseToken(s string) (Token, error) {
 	t.Addresses = strings.Split(string(b[sha256.Size+secretBytes:]), ",")
 	return t, nil
 }
+
+// TokenID is the public name of the token whose secret has this [Hash].
+func TokenID(hash []byte) string { return hex.EncodeToString(hash[:min(len(hash), 8)]) }

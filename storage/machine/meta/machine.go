@@ -44,6 +44,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return initCluster(tx, op.Init)
 	case *command.MetaCommand_MintToken:
 		return mintToken(tx, op.MintToken)
+	case *command.MetaCommand_RevokeToken:
+		return revokeToken(tx, op.RevokeToken)
 	case *command.MetaCommand_Admit:
 		return admit(tx, op.Admit)
 	case *command.MetaCommand_Register:

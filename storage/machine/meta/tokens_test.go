@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage"
+	"missingos/storage/command"
 )
 
 func TestARepeatedJoinTakesNoSecondUse(t *testing.T) {
@@ -48,4 +49,38 @@ func TestSpentTokensDoNotLimitJoins(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "used already") {
 		t.Errorf("another key: %v, want to hear that the token was used", err)
 	}
+}
+
+func revoke(id string) *command.MetaCommand {
+	return &command.MetaCommand{Op: &command.MetaCommand_RevokeToken{RevokeToken: &command.MetaRevokeToken{Id: id}}}
+}
+
+func TestRevokingEndsExactlyTheNamedToken(t *testing.T) {
+	s := fresh(t)
+	s.must(mint("\xab\x01", s.Clock()+1000))
+	s.must(mint("\xab\x02", s.Clock()+1000))
+	s.fails(revoke("ab0"), dc.Invalid)
+	s.must(revoke("ab01"))
+	s.fails(revoke("ab01"), dc.NotFound)
+	s.fails(join("\xab\x01", "k", "second"), dc.Denied)
+	s.must(join("\xab\x02", "k", "second"))
+	s.fails(revoke("ab02"), dc.NotFound)
+}
+
+func TestTokensEndWithTheirMakersRights(t *testing.T) {
+	s := fresh(t)
+	by := func(hash string, maker *uint32) *command.MetaCommand {
+		c := mint(hash, s.Clock()+1000)
+		c.GetMintToken().Maker = maker
+		return c
+	}
+	s.must(by("leaves", new(uint32(0))))
+	s.must(by("stays", new(uint32(8))))
+	s.must(by("nobody", nil))
+	change := &command.MetaChangeAuth{Auth: &command.MetaAuth{}, RevokeTokensOf: []uint32{0}}
+	s.must(&command.MetaCommand{Op: &command.MetaCommand_ChangeAuth{ChangeAuth: change}})
+	s.fails(by("checked before the change", new(uint32(0))), dc.Conflict)
+	s.fails(join("leaves", "k2", "second"), dc.Denied)
+	s.must(join("stays", "k2", "second"))
+	s.must(join("nobody", "k3", "third"))
 }
