@@ -265,8 +265,8 @@ func (e *Env) servesItself(ctx context.Context, dest store.Store) bool {
 func (o *createOptions) printCreated(env *Env, b createdBackup) error {
 	if env.JSON {
 		return json.NewEncoder(env.Stdout).Encode(b)
-	} else if o.schedule == nil && screen(env.Stdout) == nil && screen(env.Stderr) == nil { // cron mails whatever is printed
-		return nil
+	} else if o.schedule == nil && screen(env.Stdout) == nil && screen(env.Stderr) == nil {
+		return nil // cron mails whatever is printed
 	}
 	fmt.Fprintf(env.Stdout, "created %s: %s of data, wrote %s in %.1f s\n",
 		b.ID, backupSize(b.Bytes), backupSize(b.WrittenBytes), b.Seconds)
