@@ -44,7 +44,9 @@ type slowNode struct {
 
 func (n slowNode) Node(_ *dcpb.UsageRequest, out dcpb.UsageSource_NodeServer) error {
 	for range 60 {
-		entries := []*dcpb.UsageEntry{{Kind: dcpb.UsageEntry_SCRATCH, Amount: 1}, {Kind: dcpb.UsageEntry_TABLE, Amount: 9}}
+		entries := []*dcpb.UsageEntry{
+			{Kind: dcpb.UsageEntry_SCRATCH, Amount: 1}, {Kind: dcpb.UsageEntry_TABLE, Amount: 9},
+		}
 		if err := out.Send(&dcpb.UsageReply{Entries: entries}); err != nil {
 			return err
 		}
