@@ -40,7 +40,7 @@ func certCommands() []*Command {
 				"the keys of removed nodes and all earlier join tokens admit nobody. Nodes cannot join " +
 				"meanwhile. Nodes that are down are not waited for, and catch up when they return.\n" +
 				"Interrupting the command does not stop the rotation; run it again to wait for the end.",
-			Example: "dcctl node rm third\ndcctl cert rotate",
+			Example: "dcctl node rm --force third\ndcctl cert rotate",
 			Exits:   ", 3 not done after --timeout (the rotation continues)",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Duration("timeout", 0, "how long to wait (default: no limit)")

@@ -143,7 +143,7 @@ func sessions(ctx context.Context, s Store) ([]byte, error) {
 func ctlFile(s Store, k, path string) synth.File {
 	spec := synth.CtlSpec{
 		Attr: synth.Attr{Mode: 0o644},
-		Commands: []synth.Command{{Name: "ephemeral", Usage: "[on|off]", Do: func(ctx context.Context, args []string) error {
+		Commands: []synth.Command{{Name: "ephemeral", Unaudited: true, Usage: "[on|off]", Do: func(ctx context.Context, args []string) error {
 			on, err := onOff(args)
 			if err != nil {
 				return err

@@ -127,7 +127,8 @@ func (t *term) checkMajorities(v *view, n viewNode, after time.Time) (pairs []vi
 		heard := slices.DeleteFunc(slices.Clone(working), func(id dc.NodeID) bool { return t.beats[id].at.Before(after) })
 		switch {
 		case keepsMajority(g, n.id, voters, heard):
-		case g.settled && len(voters) == 2 && len(heard) == 2:
+		case !n.up && slices.Contains(heard, g.leader) && !slices.Contains(voters, n.id): // it has died while joining
+		case g.settled && len(voters) == 2 && len(without(heard, n.id)) == 1:
 			pairs = append(pairs, g)
 		default:
 			if err = v.explainMajority(g, n, voters, working); !errors.Is(err, dc.Again) {
@@ -174,6 +175,9 @@ func (v *view) explainMajority(g viewGroup, n viewNode, voters, working []dc.Nod
 	case slices.ContainsFunc(failed, func(id dc.NodeID) bool { return !v.node(id).up }):
 		return dc.Errorf(dc.Busy, "", "", "group %s would lose its majority, because it already lacks %s: first "+
 			"bring back or remove the nodes that are down (see `dcctl status`)", g.name, v.names(failed))
+	case slices.ContainsFunc(failed, func(id dc.NodeID) bool { return v.node(id).full }):
+		return dc.Errorf(dc.Busy, "", "", "group %s would have no majority that can write: first make space on %s",
+			g.name, v.names(failed))
 	case len(failed) > 0:
 		return dc.Errorf(dc.Again, "", "", "group %s would lose its majority until %s has caught up and can be "+
 			"reached (see `dcctl status`)", g.name, v.names(failed))

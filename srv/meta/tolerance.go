@@ -19,7 +19,7 @@ func (t *term) votersLocked(v *view, g dc.GroupID) (all, working []dc.NodeID) {
 		}
 		all = append(all, id)
 		healthy := t.healthLocked(g, id, r) == "ok" && !t.deniesVotingLocked(g, id)
-		if healthy && !v.node(id).removed && v.reachable(id, leader) {
+		if n := v.node(id); healthy && !n.removed && !n.full && v.reachable(id, leader) {
 			working = append(working, id)
 		}
 	}
@@ -45,13 +45,12 @@ func (t *term) toleranceLocked(v *view) *dcpb.Tolerance {
 		_, r := t.leaderLocked(g.id)
 		missing = max(missing, int(r.GetMissingCopies()))
 	}
+	down := 0 // the leaders of data groups learn of these only seconds later
 	for _, n := range v.nodes {
 		b := t.beats[n.id]
-		if n.member() && !n.up && !n.dead && (b == nil || b.req.Blocks > 0) {
-			missing++
-		}
+		down += btoi(n.member() && !n.up && !n.dead && b != nil && b.req.Blocks > 0)
 	}
-	copies := max(file.Replicas-missing, 0)
+	copies := max(file.Replicas-max(missing, down), 0)
 	if least > 0 {
 		lower(copies-1, "blocks of /dc/data may have %d of %d copies on nodes that are up", copies, file.Replicas)
 	}

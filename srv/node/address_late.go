@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,8 +49,16 @@ func (n *Node) chooseOwnIP(previous netip.Addr) ipChoice {
 			}
 		}
 		previous = netip.Addr{}
+		if n.ownIP.basis == routed { // any that leads to the others will do for tasks
+			previous = n.ownIP.ip
+		}
 	}
-	return chooseIP(previous, own, func() netip.Addr { return sourceIP(n.otherAddresses()) })
+	// Another node may be recorded under its own bridge, which has the same address on every machine.
+	peers := slices.DeleteFunc(n.otherAddresses(), func(address string) bool {
+		peer, _ := netip.ParseAddrPort(address)
+		return slices.Contains(own.bridges, peer.Addr())
+	})
+	return chooseIP(previous, own, func() netip.Addr { return sourceIP(peers) })
 }
 
 // watchAddress looks for a better address in the background, if that of this run is provisional. It must be called
@@ -72,7 +81,8 @@ func (n *Node) watchAddress(ctx context.Context) {
 		switch {
 		case found:
 			n.log.Info("this machine has got a better address", "address", better.String())
-			n.daemon.reload(ctx)
+			for !n.daemon.reload(ctx) && retry.Sleep(ctx, maxAddressPause) {
+			}
 		case ctx.Err() == nil:
 			_ = os.Remove(path)
 		}

@@ -51,6 +51,23 @@ func TestARemovalIsRefusedRightAfterAnotherNodeHasDied(t *testing.T) {
 	})
 }
 
+func TestANodeThatNeverBecameAVoterCanBeRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 1)
+		c.Drop(1, 2)
+		c.Add()
+		c.Wait("node 2 to be given replicas", func(st *dcpb.MetaStatusReply) string {
+			if len(st.Groups[0].Replicas) < 2 {
+				return st.Groups[0].String()
+			}
+			return ""
+		})
+		c.Kill(2)
+		check(t, c.remove(1, 2))
+		c.WaitWhole()
+	})
+}
+
 // Node 1 leads meta, so one of the two runs removes that leader too.
 func TestTwoRemovalsAtOnceShrinkAClusterToOneNode(t *testing.T) {
 	for _, stays := range []int{1, 3} {

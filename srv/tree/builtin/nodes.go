@@ -22,7 +22,10 @@ func (b *set) nodesTree() tree.Tree {
 			Formats:  env.Gates(),
 			Finalize: finalizeOn{env.Fanout}.step,
 			Node:     env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
-			EndTrash: b.endTrash, Removed: env.Removed, LastCopies: b.lastCopies,
+			EndTrash: b.endTrash, Removed: env.Removed,
+			LastCopies: func(ctx context.Context, r meta.Removal) error { // of all users, whoever asks
+				return b.lastCopies(dc.WithPrincipal(ctx, dc.System(env.Node)), r)
+			},
 		})
 		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true

@@ -132,20 +132,33 @@ func (c *Manager) HearLoss() {
 	c.Recheck()
 }
 
-// MissingCopies tells how many of the default number of copies the block may lack that lacks most. Copies on nodes that
-// are merely down count, and blocks that should have fewer do not.
-func (c *Manager) MissingCopies() (missing int) {
-	for _, n := range c.view.Load().gone { // the last count may be older than their loss
-		if ids, last := c.index.list(n, file.BlockID{}, 1); len(ids) > 0 || !last && !c.Member(n).Removed {
-			missing++
+// MissingCopies estimates how many of the default number of copies are out of reach for the block that lacks most.
+// Nodes that are down are assumed to share blocks, and before the first count one copy is assumed to be missing.
+func (c *Manager) MissingCopies() int {
+	view, down, gone := c.view.Load(), 0, 0
+	for _, n := range view.absent {
+		ids, last := c.index.list(n, file.BlockID{}, 1)
+		switch m := view.members[n]; {
+		case len(ids) == 0 && (last || m.Removed):
+		case m.gone():
+			gone++
+		default:
+			down++
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for n, blocks := range c.status.copies {
+	s, lost := &c.status, 0
+	if s.counted.IsZero() {
+		return max(down+gone, 1)
+	}
+	if s.counted.Add(-s.countTook).Before(view.goneAt) {
+		lost = gone
+	}
+	for n, blocks := range s.copies { // these take copies on nodes that are down for good ones
 		if blocks > 0 && n.wanted >= file.Replicas {
-			missing = max(missing, file.Replicas-n.has)
+			lost = max(lost, file.Replicas-n.has)
 		}
 	}
-	return missing
+	return down + lost
 }

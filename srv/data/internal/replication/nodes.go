@@ -28,7 +28,8 @@ type memberView struct {
 	members map[dc.NodeID]Member // without their stores
 	open    int                  // how many may take blocks
 	staying int                  // how many are neither gone nor draining
-	gone    []dc.NodeID          // dead or removed
+	absent  []dc.NodeID          // down, dead or removed
+	goneAt  time.Time            // when the last one died or was removed
 }
 
 // nodeState is what the leader knows of a node's store, and what it has the node do.
@@ -145,7 +146,11 @@ func (c *Manager) usableLocked(n dc.NodeID) bool {
 func (c *Manager) setMembersLocked(changed []Member) {
 	v := &memberView{members: make(map[dc.NodeID]Member, max(len(c.members), len(changed)))}
 	maps.Copy(v.members, c.members)
+	v.goneAt = c.view.Load().goneAt
 	for _, m := range changed {
+		if m.gone() && !v.members[m.Node].gone() {
+			v.goneAt = time.Now()
+		}
 		v.members[m.Node] = m
 	}
 	for _, m := range v.members {
@@ -155,8 +160,8 @@ func (c *Manager) setMembersLocked(changed []Member) {
 		if !m.leaving() {
 			v.staying++
 		}
-		if m.gone() {
-			v.gone = append(v.gone, m.Node)
+		if m.gone() || !m.Up {
+			v.absent = append(v.absent, m.Node)
 		}
 	}
 	before := c.members
