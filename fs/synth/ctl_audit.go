@@ -13,6 +13,9 @@ import (
 // locateTimeout bounds CtlSpec.Locate.
 const locateTimeout = 2 * time.Second
 
+// ctlNodeKey gives the ctx of a write to a ctl file the id of that node.
+type ctlNodeKey struct{}
+
 // An auditor is an [Auth] that has an audit.
 type auditor interface {
 	Audit(dc.AuditEvent)
@@ -30,7 +33,11 @@ func (f *ctlFile) audit(ctx context.Context, words []string, err error) {
 		return
 	}
 	p, _ := dc.PrincipalOf(ctx)
-	path := cmp.Or(v.door.server.pathByKey(f.key), f.key)
+	path := PathOf(ctx, f.key)
+	id, _ := ctx.Value(ctlNodeKey{}).(uint64)
+	if t, _, ok := v.door.server.known(id); ok && !t.unknown {
+		path = cmp.Or(t.path, path)
+	}
 	runsDaemon := p.UID != 0 && int(p.UID) == os.Geteuid() && believed(p)
 	if !p.Privileged() && !runsDaemon && !administers(ctx, p, cmp.Or(f.s.AdminPath, path)) {
 		return
@@ -43,14 +50,4 @@ func (f *ctlFile) audit(ctx context.Context, words []string, err error) {
 	log.Audit(dc.AuditEvent{
 		Who: p, Act: strings.Join(words, " "), Path: path, Result: dc.AuditResult(err), Admitted: true,
 	})
-}
-
-// pathByKey returns the path below /dc of the node with a key; "" if it is not known.
-func (s *Server) pathByKey(key string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if e, ok := s.nodes[s.byKey[key]]; ok && !e.place.unknown {
-		return e.place.path
-	}
-	return ""
 }

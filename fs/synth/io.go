@@ -113,6 +113,9 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if o.nonBlocking {
 		ctx = withNonBlocking(ctx)
 	}
+	if _, ok := w.(*ctlHandle); ok {
+		ctx = context.WithValue(ctx, ctlNodeKey{}, in.NodeId)
+	}
 	n, err := w.Write(o.fenced(ctx), data, int64(in.Offset))
 	if err != nil {
 		return 0, s.door.Status(ctx, err)

@@ -79,6 +79,7 @@ func TestAFloodOfRefusalsIsCountedAndHidesNoOtherEvent(t *testing.T) {
 			r.Audit(dc.AuditEvent{Who: bob, Act: "read", Path: "kv/a\nb", Result: "denied"})
 		}
 		r.Audit(dc.AuditEvent{Who: bob, Act: "logout", Result: "ok"})
+		r.Audit(dc.AuditEvent{Who: bob, Act: "drain", Path: "nodes/n2/ctl", Result: "failed: no", Admitted: true})
 		r.Audit(dc.AuditEvent{Who: dc.Principal{UID: 8, Node: 1}, Act: "read", Path: "kv", Result: "denied"})
 		time.Sleep(2 * reportPause)
 		r.stop()
@@ -89,10 +90,11 @@ func TestAFloodOfRefusalsIsCountedAndHidesNoOtherEvent(t *testing.T) {
 		for _, l := range result.Records {
 			lines = append(lines, fmt.Sprintf("%s %s %s", l.Source, l.Level, l.Message))
 		}
-		kept := len(lines) - 3
+		kept := len(lines) - 4
 		want := []string{
 			`user:bob warn read /dc/kv/a\nb: denied (uid 7 on n1, pid 9)`,
 			"user:bob notice logout: ok (uid 7 on n1, pid 9)",
+			"user:bob warn drain /dc/nodes/n2/ctl: failed: no (uid 7 on n1, pid 9)",
 			"user:8 warn read /dc/kv: denied (uid 8 on n1, pid 0)",
 			fmt.Sprintf("node:n1 warn %d lines dropped: its callers were refused too often", flood-kept),
 		}
