@@ -206,6 +206,8 @@ type DataCommand struct {
 	Round uint64      `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
 	// The gate of 0.13 was open: what leaves a trash, or goes to lost+found, gets the layout of its new place.
 	Format_013 bool `protobuf:"varint,7,opt,name=format_013,json=format013,proto3" json:"format_013,omitempty"`
+	// The gate of 0.14 was open: a directory may have more than 64,998 subdirectories.
+	Format_014 bool `protobuf:"varint,8,opt,name=format_014,json=format014,proto3" json:"format_014,omitempty"`
 	// Version 8, of an unlink or a rename: where the name goes. In a batch, new directories are numbered from trash_seq.
 	Discard  *DataDiscard `protobuf:"bytes,63,opt,name=discard,proto3" json:"discard,omitempty"`
 	TrashSeq uint64       `protobuf:"varint,64,opt,name=trash_seq,json=trashSeq,proto3" json:"trash_seq,omitempty"`
@@ -330,6 +332,13 @@ func (x *DataCommand) GetRound() uint64 {
 func (x *DataCommand) GetFormat_013() bool {
 	if x != nil {
 		return x.Format_013
+	}
+	return false
+}
+
+func (x *DataCommand) GetFormat_014() bool {
+	if x != nil {
+		return x.Format_014
 	}
 	return false
 }
@@ -6434,7 +6443,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\xe8\x13\n" +
+	"data.proto\x12\rdc.command.v1\x1a\x12data_catalog.proto\"\x87\x14\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -6443,7 +6452,9 @@ const file_data_proto_rawDesc = "" +
 	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x12\x14\n" +
 	"\x05round\x18\x06 \x01(\x04R\x05round\x12\x1d\n" +
 	"\n" +
-	"format_013\x18\a \x01(\bR\tformat013\x124\n" +
+	"format_013\x18\a \x01(\bR\tformat013\x12\x1d\n" +
+	"\n" +
+	"format_014\x18\b \x01(\bR\tformat014\x124\n" +
 	"\adiscard\x18? \x01(\v2\x1a.dc.command.v1.DataDiscardR\adiscard\x12\x1b\n" +
 	"\ttrash_seq\x18@ \x01(\x04R\btrashSeq\x12-\n" +
 	"\x04make\x18\n" +

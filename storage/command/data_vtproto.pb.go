@@ -77,6 +77,16 @@ func (m *DataCommand) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xfa
 	}
+	if m.Format_014 {
+		i--
+		if m.Format_014 {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.Format_013 {
 		i--
 		if m.Format_013 {
@@ -6267,6 +6277,9 @@ func (m *DataCommand) SizeVT() (n int) {
 	if m.Format_013 {
 		n += 2
 	}
+	if m.Format_014 {
+		n += 2
+	}
 	if vtmsg, ok := m.Op.(interface{ SizeVT() int }); ok {
 		n += vtmsg.SizeVT()
 	}
@@ -8972,6 +8985,26 @@ func (m *DataCommand) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Format_013 = bool(v != 0)
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Format_014", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Format_014 = bool(v != 0)
 		case 10:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Make", wireType)
