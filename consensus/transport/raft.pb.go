@@ -1074,7 +1074,8 @@ type ProgressReply struct {
 	LastIndex     uint64                 `protobuf:"varint,2,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Unfitness     uint32                 `protobuf:"varint,5,opt,name=unfitness,proto3" json:"unfitness,omitempty"` // zero if the replica may lead, and higher the less it should
+	Unfitness     uint32                 `protobuf:"varint,5,opt,name=unfitness,proto3" json:"unfitness,omitempty"`                        // zero if the replica may lead, and higher the less it should
+	DigestSteps   uint64                 `protobuf:"varint,6,opt,name=digest_steps,json=digestSteps,proto3" json:"digest_steps,omitempty"` // changes while the replica gets on with a digest; zero before 0.14
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1140,6 +1141,13 @@ func (x *ProgressReply) GetIncarnation() uint64 {
 func (x *ProgressReply) GetUnfitness() uint32 {
 	if x != nil {
 		return x.Unfitness
+	}
+	return 0
+}
+
+func (x *ProgressReply) GetDigestSteps() uint64 {
+	if x != nil {
+		return x.DigestSteps
 	}
 	return 0
 }
@@ -1914,14 +1922,15 @@ const file_raft_proto_rawDesc = "" +
 	"\x0fProgressRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12)\n" +
-	"\x10incarnation_only\x18\x03 \x01(\bR\x0fincarnationOnly\"\x9c\x01\n" +
+	"\x10incarnation_only\x18\x03 \x01(\bR\x0fincarnationOnly\"\xbf\x01\n" +
 	"\rProgressReply\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\x04R\aapplied\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x02 \x01(\x04R\tlastIndex\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12\x1c\n" +
-	"\tunfitness\x18\x05 \x01(\rR\tunfitness\"\x90\x01\n" +
+	"\tunfitness\x18\x05 \x01(\rR\tunfitness\x12!\n" +
+	"\fdigest_steps\x18\x06 \x01(\x04R\vdigestSteps\"\x90\x01\n" +
 	"\vPullRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x16\n" +

@@ -1026,6 +1026,11 @@ func (m *ProgressReply) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.DigestSteps != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.DigestSteps))
+		i--
+		dAtA[i] = 0x30
+	}
 	if m.Unfitness != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Unfitness))
 		i--
@@ -2038,6 +2043,9 @@ func (m *ProgressReply) SizeVT() (n int) {
 	}
 	if m.Unfitness != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Unfitness))
+	}
+	if m.DigestSteps != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.DigestSteps))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4772,6 +4780,25 @@ func (m *ProgressReply) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Unfitness |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field DigestSteps", wireType)
+			}
+			m.DigestSteps = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.DigestSteps |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

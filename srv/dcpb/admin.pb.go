@@ -857,11 +857,13 @@ func (x *AdminReplica) GetReceiving() *Receiving {
 // Receiving is how far the state is that a replica is getting.
 type Receiving struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`   // a node; 0 while no other node sends: the state is being put in place, or asked for again
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // the entry whose state it is
-	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"` // of rows, before compression, that are there
-	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`   // of all, about; 0 if it is not known
-	Whole         bool                   `protobuf:"varint,5,opt,name=whole,proto3" json:"whole,omitempty"` // all are there
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`                            // a node; 0 while no other node sends: the state is being put in place, or asked for again
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`                          // the entry whose state it is
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`                          // of rows, before compression, that are there
+	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`                            // of all, about; 0 if it is not known
+	Whole         bool                   `protobuf:"varint,5,opt,name=whole,proto3" json:"whole,omitempty"`                          // all are there
+	LeftMs        int64                  `protobuf:"varint,6,opt,name=left_ms,json=leftMs,proto3" json:"left_ms,omitempty"`          // until all are there, or then until they are in place, about; 0 if it is not known
+	StalledMs     int64                  `protobuf:"varint,7,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"` // for how long it has made no progress; 0 if that is less than a minute
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -929,6 +931,20 @@ func (x *Receiving) GetWhole() bool {
 		return x.Whole
 	}
 	return false
+}
+
+func (x *Receiving) GetLeftMs() int64 {
+	if x != nil {
+		return x.LeftMs
+	}
+	return 0
+}
+
+func (x *Receiving) GetStalledMs() int64 {
+	if x != nil {
+		return x.StalledMs
+	}
+	return 0
 }
 
 type AdminCompareGroupRequest struct {
@@ -2238,13 +2254,16 @@ const file_admin_proto_rawDesc = "" +
 	"\x06health\x18\x03 \x01(\tR\x06health\x12\x18\n" +
 	"\aapplied\x18\x04 \x01(\x04R\aapplied\x12\x10\n" +
 	"\x03lag\x18\x05 \x01(\x04R\x03lag\x12.\n" +
-	"\treceiving\x18\x06 \x01(\v2\x10.dc.v1.ReceivingR\treceiving\"u\n" +
+	"\treceiving\x18\x06 \x01(\v2\x10.dc.v1.ReceivingR\treceiving\"\xad\x01\n" +
 	"\tReceiving\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x04R\x04size\x12\x14\n" +
-	"\x05whole\x18\x05 \x01(\bR\x05whole\"W\n" +
+	"\x05whole\x18\x05 \x01(\bR\x05whole\x12\x17\n" +
+	"\aleft_ms\x18\x06 \x01(\x03R\x06leftMs\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18\a \x01(\x03R\tstalledMs\"W\n" +
 	"\x18AdminCompareGroupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\"\x85\x01\n" +
