@@ -5748,6 +5748,8 @@ type DataCareReply struct {
 	RateLimit     int64                  `protobuf:"varint,20,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`   // bytes a second for each node
 	Planner       *DataPlannerReply      `protobuf:"bytes,21,opt,name=planner,proto3" json:"planner,omitempty"`                         // only in the sum that a daemon tells dcctl
 	Outdated      bool                   `protobuf:"varint,30,opt,name=outdated,proto3" json:"outdated,omitempty"`                      // blocks have changed since the count began, or another count is due or under way
+	LeftBytes     uint64                 `protobuf:"varint,31,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`   // an estimate of all that is yet to be copied, queued or not
+	StalledMs     int64                  `protobuf:"varint,32,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`   // for how long there has been work, and none was done
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5934,6 +5936,20 @@ func (x *DataCareReply) GetOutdated() bool {
 		return x.Outdated
 	}
 	return false
+}
+
+func (x *DataCareReply) GetLeftBytes() uint64 {
+	if x != nil {
+		return x.LeftBytes
+	}
+	return 0
+}
+
+func (x *DataCareReply) GetStalledMs() int64 {
+	if x != nil {
+		return x.StalledMs
+	}
+	return 0
 }
 
 type DataCopies struct {
@@ -8960,7 +8976,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
 	"no_recount\x18\x02 \x01(\bR\tnoRecount\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"\x81\x05\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"\xbf\x05\n" +
 	"\rDataCareReply\x12\x16\n" +
 	"\x06blocks\x18\x01 \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12)\n" +
@@ -8989,7 +9005,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"rate_limit\x18\x14 \x01(\x03R\trateLimit\x121\n" +
 	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\x12\x1a\n" +
-	"\boutdated\x18\x1e \x01(\bR\boutdated\"s\n" +
+	"\boutdated\x18\x1e \x01(\bR\boutdated\x12\x1d\n" +
+	"\n" +
+	"left_bytes\x18\x1f \x01(\x04R\tleftBytes\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18  \x01(\x03R\tstalledMs\"s\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +

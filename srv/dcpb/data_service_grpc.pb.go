@@ -135,7 +135,7 @@ type DataClient interface {
 	Bad(ctx context.Context, in *DataBadRequest, opts ...grpc.CallOption) (*DataBadReply, error)
 	// Care tells how the blocks are and what is being done for them.
 	Care(ctx context.Context, in *DataCareRequest, opts ...grpc.CallOption) (*DataCareReply, error)
-	// LastCopy looks for a block that would be lost with a node. The search goes on between calls.
+	// LastCopy looks for a block that would be lost with a node. The next call continues the search.
 	LastCopy(ctx context.Context, in *DataLastCopyRequest, opts ...grpc.CallOption) (*DataLastCopyReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply], error)
@@ -864,7 +864,7 @@ type DataServer interface {
 	Bad(context.Context, *DataBadRequest) (*DataBadReply, error)
 	// Care tells how the blocks are and what is being done for them.
 	Care(context.Context, *DataCareRequest) (*DataCareReply, error)
-	// LastCopy looks for a block that would be lost with a node. The search goes on between calls.
+	// LastCopy looks for a block that would be lost with a node. The next call continues the search.
 	LastCopy(context.Context, *DataLastCopyRequest) (*DataLastCopyReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error

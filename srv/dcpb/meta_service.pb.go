@@ -1022,6 +1022,7 @@ type MetaStore struct {
 	UsedBytes     int64                  `protobuf:"varint,1,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	FreeBytes     int64                  `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	Blocks        int64                  `protobuf:"varint,3,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	RepairRate    int64                  `protobuf:"varint,4,opt,name=repair_rate,json=repairRate,proto3" json:"repair_rate,omitempty"` // bytes a second that its disks and its link can spare for copies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1073,6 +1074,13 @@ func (x *MetaStore) GetFreeBytes() int64 {
 func (x *MetaStore) GetBlocks() int64 {
 	if x != nil {
 		return x.Blocks
+	}
+	return 0
+}
+
+func (x *MetaStore) GetRepairRate() int64 {
+	if x != nil {
+		return x.RepairRate
 	}
 	return 0
 }
@@ -1186,6 +1194,7 @@ type MetaNodeChangesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cursor        *MetaCursor            `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	Nodes         []*MetaNodeState       `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	CopyWeight    uint32                 `protobuf:"varint,3,opt,name=copy_weight,json=copyWeight,proto3" json:"copy_weight,omitempty"` // the sum of all groups; 0 also if some leaders may not tell theirs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,6 +1241,13 @@ func (x *MetaNodeChangesReply) GetNodes() []*MetaNodeState {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *MetaNodeChangesReply) GetCopyWeight() uint32 {
+	if x != nil {
+		return x.CopyWeight
+	}
+	return 0
 }
 
 // MetaNodeState is a node's record combined with its heartbeats.
@@ -1365,9 +1381,9 @@ type MetaReplicaState struct {
 	ComparedMs int64                  `protobuf:"varint,9,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"` // when the leader compared it, Unix milliseconds; 0: not yet
 	Rebuilding bool                   `protobuf:"varint,10,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`                  // the replica's content is wrong and is fetched anew
 	Load       float64                `protobuf:"fixed64,11,opt,name=load,proto3" json:"load,omitempty"`                             // operations a second, told by the leader of a kind that counts them
-	// Told by the leader of a data group: how many copies are missing of the block that lacks most. Copies on nodes that
-	// are down but not yet dead are not missing.
-	MissingCopies uint32 `protobuf:"varint,12,opt,name=missing_copies,json=missingCopies,proto3" json:"missing_copies,omitempty"`
+	// These are told by the leader of a data group.
+	MissingCopies uint32 `protobuf:"varint,12,opt,name=missing_copies,json=missingCopies,proto3" json:"missing_copies,omitempty"` // how many may be out of reach, of the block that lacks most
+	CopyWeight    uint32 `protobuf:"varint,13,opt,name=copy_weight,json=copyWeight,proto3" json:"copy_weight,omitempty"`          // its claim to the nodes' repair rates; 0 while it copies nothing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1482,6 +1498,13 @@ func (x *MetaReplicaState) GetLoad() float64 {
 func (x *MetaReplicaState) GetMissingCopies() uint32 {
 	if x != nil {
 		return x.MissingCopies
+	}
+	return 0
+}
+
+func (x *MetaReplicaState) GetCopyWeight() uint32 {
+	if x != nil {
+		return x.CopyWeight
 	}
 	return 0
 }
@@ -3584,23 +3607,27 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x123\n" +
 	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\x12\x1d\n" +
 	"\n" +
-	"has_logins\x182 \x01(\bR\thasLogins\"a\n" +
+	"has_logins\x182 \x01(\bR\thasLogins\"\x82\x01\n" +
 	"\tMetaStore\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x03R\tusedBytes\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x02 \x01(\x03R\tfreeBytes\x12\x16\n" +
-	"\x06blocks\x18\x03 \x01(\x03R\x06blocks\">\n" +
+	"\x06blocks\x18\x03 \x01(\x03R\x06blocks\x12\x1f\n" +
+	"\vrepair_rate\x18\x04 \x01(\x03R\n" +
+	"repairRate\">\n" +
 	"\n" +
 	"MetaCursor\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\"j\n" +
 	"\x16MetaNodeChangesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x06cursor\x18\x02 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"m\n" +
+	"\x06cursor\x18\x02 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"\x8e\x01\n" +
 	"\x14MetaNodeChangesReply\x12)\n" +
 	"\x06cursor\x18\x01 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12*\n" +
-	"\x05nodes\x18\x02 \x03(\v2\x14.dc.v1.MetaNodeStateR\x05nodes\"\xef\x01\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x14.dc.v1.MetaNodeStateR\x05nodes\x12\x1f\n" +
+	"\vcopy_weight\x18\x03 \x01(\rR\n" +
+	"copyWeight\"\xef\x01\n" +
 	"\rMetaNodeState\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3611,7 +3638,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05drain\x18\a \x01(\bR\x05drain\x12\x18\n" +
 	"\aremoved\x18\b \x01(\bR\aremoved\x12&\n" +
 	"\x05store\x18\t \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12\x16\n" +
-	"\x06worker\x182 \x01(\bR\x06worker\"\xf7\x02\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\"\x98\x03\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -3628,7 +3655,9 @@ const file_meta_service_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"rebuilding\x12\x12\n" +
 	"\x04load\x18\v \x01(\x01R\x04load\x12%\n" +
-	"\x0emissing_copies\x18\f \x01(\rR\rmissingCopies\"6\n" +
+	"\x0emissing_copies\x18\f \x01(\rR\rmissingCopies\x12\x1f\n" +
+	"\vcopy_weight\x18\r \x01(\rR\n" +
+	"copyWeight\"6\n" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
