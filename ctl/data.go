@@ -135,10 +135,18 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	fmt.Fprintf(t, "doing\t%s\n", doing)
 	if st.Queued+st.Moving > 0 {
 		fmt.Fprintf(t, "queued\t%d blocks, %s, %d under way\n", st.Queued, sizeText(float64(st.QueuedBytes)), st.Moving)
-		if rate := st.Rate; rate > 0 {
-			left := time.Duration(float64(st.QueuedBytes) / rate * float64(time.Second)).Round(time.Second)
-			fmt.Fprintf(t, "rate\t%s/s, about %s left\n", sizeText(rate), left)
+		left := float64(max(st.LeftBytes, st.QueuedBytes))
+		if st.LeftBytes > st.QueuedBytes {
+			fmt.Fprintf(t, "to copy\tabout %s in all\n", sizeText(left))
 		}
+		if st.Rate > 0 {
+			const longest = 1e9 // seconds; a Duration holds little more
+			fmt.Fprintf(t, "rate\t%s/s, about %s left\n", sizeText(st.Rate),
+				time.Duration(min(left/st.Rate, longest)*float64(time.Second)).Round(time.Second))
+		}
+	}
+	if st.StalledMs > 0 {
+		fmt.Fprintf(t, "no progress\tfor %s\n", time.Duration(st.StalledMs/1000)*time.Second)
 	}
 	fmt.Fprintf(t, "copied\t%d blocks, %s, %d failed\n", st.Done, sizeText(float64(st.DoneBytes)), st.Failed)
 	if st.LastError != "" {

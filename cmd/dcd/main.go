@@ -151,7 +151,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	sessionTTL := f.Duration("session-ttl", 0, "how long this node's locks outlive its silence, 3s to 5m; default 10s")
 	certLifetime := f.Duration("cert-lifetime", 0, "how long this node's certificates last, 3s to 8760h; default 720h")
 	rate := f.String("snapshot-rate", "", "bytes a second that state sent to replicas far behind may take, and as many received; default: 32M")
-	repair := f.String("repair-rate", "", "bytes per second and node for repairing blocks; default: 32M")
+	repair := f.String("repair-rate", "", "bytes per second and node for repairing blocks; default: by its disks")
 	scrubEvery := f.Duration("scrub-every", 0, "how long reading all blocks takes, to find bad ones; default 168h, negative: never")
 	storeSize := f.String("store-size", "", "bytes that blocks of files may take here; default: what the disk has above its reserve")
 	labels := map[string]string{}

@@ -60,7 +60,7 @@ flags of run:
   --compare-every TIME   how often replicas are scrubbed and, if changed, compared (default 1h; negative: never)
   --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
   --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)
-  --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default 32M)
+  --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default: up to 32M a disk)
   --metrics-interval TIME
                          how often metrics are sampled (default 10s)
   --metrics-block TIME   how often samples are sealed into a file and copied to /dc/data (default 30m)

@@ -271,6 +271,7 @@ func addCare(sum, c *dcpb.DataCareReply) {
 	sum.CountedMs, sum.Wanted = min(sum.CountedMs, c.CountedMs), max(sum.Wanted, c.Wanted)
 	sum.Doing, sum.LastError = cmp.Or(sum.Doing, c.Doing), cmp.Or(sum.LastError, c.LastError)
 	sum.Outdated = sum.Outdated || c.Outdated
+	sum.LeftBytes, sum.StalledMs = sum.LeftBytes+c.LeftBytes, max(sum.StalledMs, c.StalledMs)
 	sum.LostBlocks = append(sum.LostBlocks, c.LostBlocks...)
 	sum.RateLimit = max(sum.RateLimit, c.RateLimit) // of one node, which the groups share
 	for _, n := range c.Copies {

@@ -24,15 +24,18 @@ type NodeState struct {
 	// while the node or the leader runs a version that does not report it.
 	Store    file.Store
 	HasStore bool
+	// RepairRate is how many bytes a second the node can spare for copies of blocks; 0 if it does not say.
+	RepairRate int64
 }
 
 // NodeView keeps the state of all nodes at a cost that is proportional to their changes. Its first Refresh, and the
 // first with each new leader, transfers all nodes: it is meant for the leaders of groups, not for every node.
 // It is not safe for concurrent use.
 type NodeView struct {
-	meta   *Meta
-	cursor *dcpb.MetaCursor
-	nodes  map[dc.NodeID]NodeState
+	meta       *Meta
+	cursor     *dcpb.MetaCursor
+	nodes      map[dc.NodeID]NodeState
+	copyWeight int
 }
 
 // NewNodeView makes an empty view.
@@ -41,9 +44,10 @@ func (m *Meta) NewNodeView() *NodeView {
 }
 
 // Refresh asks the leader once and returns the nodes that differ from what the view held, in no order. Nodes never
-// vanish; they become Removed. After an error the view is unchanged.
+// vanish; they become Removed. After an error the nodes are unchanged.
 func (v *NodeView) Refresh(ctx context.Context) ([]NodeState, error) {
 	reply, err := v.meta.nodeChanges(ctx, v.cursor)
+	v.copyWeight = int(reply.GetCopyWeight())
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +60,7 @@ func (v *NodeView) Refresh(ctx context.Context) ([]NodeState, error) {
 		}
 		if s := n.Store; s != nil {
 			state.Store, state.HasStore = file.Store{Used: s.UsedBytes, Free: s.FreeBytes, Blocks: s.Blocks}, true
+			state.RepairRate = s.RepairRate
 		}
 		if v.nodes[state.ID] != state {
 			v.nodes[state.ID] = state
@@ -64,6 +69,9 @@ func (v *NodeView) Refresh(ctx context.Context) ([]NodeState, error) {
 	}
 	return changed, nil
 }
+
+// CopyWeight is the sum of the data groups' claims to the nodes' repair rates, or 0 if the last Refresh did not get it.
+func (v *NodeView) CopyWeight() int { return v.copyWeight }
 
 // Node gives one node as of the last Refresh.
 func (v *NodeView) Node(id dc.NodeID) (NodeState, bool) {

@@ -139,7 +139,7 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 		return nil, dc.Errorf(dc.Unsupported, "data status", "", "the replication manager is not running on this node")
 	}
 	if q.Lost {
-		c.HearLoss()
+		c.HearLoss(rpc.Principal(q.Header).Node)
 	}
 	out := c.Status(!q.NoRecount)
 	out.Leader = uint64(rpc.Principal(q.Header).Node)
@@ -158,9 +158,9 @@ func (s *Service) LastCopy(ctx context.Context, q *dcpb.DataLastCopyRequest) (*d
 	return c.LastCopy(ctx, dc.NodeID(q.Node), dc.ConvertIDs[dc.NodeID](q.Unusable))
 }
 
-func (s *Service) missingCopies(g dc.GroupID) int {
+func (s *Service) describeBlocks(g dc.GroupID) (missingCopies, copyWeight uint32) {
 	if t := s.leaders.Of(g); t != nil && t.care != nil {
-		return t.care.MissingCopies()
+		return uint32(t.care.MissingCopies()), uint32(t.care.Weight())
 	}
-	return 0
+	return 0, 0
 }

@@ -136,8 +136,7 @@ func (s *Service) Kind() replica.Kind {
 		Applying:   s.applying,
 		WriteAfter: replica.WriteSoon,
 		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterDataServer(r, s) },
-
-		MissingCopies: s.missingCopies,
+		Blocks:     s.describeBlocks,
 	}
 }
 

@@ -82,5 +82,9 @@ func (s *Service) NodeChanges(
 	if len(t.nodes.byID) == 0 {
 		return nil, dc.Errorf(dc.Unavailable, "list node changes", "", "the meta group's leader is still starting")
 	}
-	return t.nodes.changes(req.Cursor), nil
+	reply := t.nodes.changes(req.Cursor)
+	if s.cfg.Formats.Check(dc.Format014) == nil { // an older leader copies without saying so
+		reply.CopyWeight = t.copyWeight
+	}
+	return reply, nil
 }

@@ -89,7 +89,8 @@ func storeMoved(was, now *dcpb.MetaStore, exact bool) bool {
 		return was != now
 	}
 	if exact {
-		return was.UsedBytes != now.UsedBytes || was.FreeBytes != now.FreeBytes || was.Blocks != now.Blocks
+		return was.UsedBytes != now.UsedBytes || was.FreeBytes != now.FreeBytes || was.Blocks != now.Blocks ||
+			was.RepairRate != now.RepairRate
 	}
 	far := func(a, b int64) bool { return max(a, b)-min(a, b) > min(a, b)/storePrecision }
 	return far(was.UsedBytes, now.UsedBytes) || far(was.FreeBytes, now.FreeBytes)

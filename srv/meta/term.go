@@ -66,6 +66,7 @@ type term struct {
 	nodes      *nodeTable
 	groups     map[dc.GroupID]viewGroup
 	whole      map[string][]uint64 // by kind, the groups that were so at the last look
+	copyWeight uint32              // the sum over all groups, at the last look
 }
 
 // A beat is the last heartbeat of a node.
@@ -222,8 +223,11 @@ func (s *Service) look(t *term) (*view, error) {
 	for _, n := range v.nodes {
 		t.nodes.observe(n, t.silentLocked(n.id) >= downAfter)
 	}
+	t.copyWeight = 0
 	for _, g := range v.groups {
 		t.groups[g.id] = g
+		_, r := t.leaderLocked(g.id)
+		t.copyWeight += r.GetCopyWeight()
 	}
 	return v, nil
 }

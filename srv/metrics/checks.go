@@ -19,6 +19,8 @@ import (
 const (
 	// settleTime is how long a state that the cluster repairs by itself may last before it is an alert.
 	settleTime = time.Minute
+	// repairStall is how long blocks may wait to be copied while none is.
+	repairStall = 10 * time.Minute
 	// clockTolerance is the offset at which a node stops using its machine's clock.
 	clockTolerance = 5 * time.Second
 )
@@ -191,6 +193,10 @@ func (ob *observer) checkBlocks(o *observation, group string, health *dcpb.DataC
 		ob.raise(o, 0, alert(Critical, "blocks-unavailable", group,
 			fmt.Sprintf("%d blocks of /dc/data have no copy on a node that is up", health.Lost),
 			"bring back the nodes that are down; `dcctl data check` names the files"))
+	}
+	if health.StalledMs >= repairStall.Milliseconds() {
+		ob.raise(o, 0, alert(Warning, "repair-stalled", group, "blocks wait to be repaired or moved, and none has been "+
+			"for over ten minutes", "`dcctl data status` shows the last error, and the nodes that are down"))
 	}
 	wanted, short := min(len(health.Stores), file.Replicas), uint64(0)
 	for _, c := range health.Copies {

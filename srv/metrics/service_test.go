@@ -268,6 +268,7 @@ func TestAlertsOfBlocks(t *testing.T) {
 		want   string
 	}{
 		{&dcpb.DataCareReply{Stores: stores("up"), Copies: copies(3)}, ""},
+		{&dcpb.DataCareReply{Stores: stores("up"), Copies: copies(3), StalledMs: 700_000}, "repair-stalled"},
 		{&dcpb.DataCareReply{Stores: stores("up")[:1], Copies: copies(1)}, ""},
 		{&dcpb.DataCareReply{Stores: stores("dead"), Copies: copies(3)}, ""}, // repaired
 		{&dcpb.DataCareReply{Stores: stores("dead"), Copies: copies(2)}, "too-few-copies"},

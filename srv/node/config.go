@@ -54,7 +54,8 @@ type Config struct {
 	// receives. 0 means 32 MiB; less than 0 is no limit.
 	SnapshotRate int64
 	// RepairRate is how many bytes a second each node may send, and how many it may receive, to repair or balance
-	// blocks. The setting of the nodes that lead the data groups counts. 0 means 32 MiB; less than 0 is no limit.
+	// blocks. The setting of the nodes that lead the data groups counts. With 0 each node's rate follows its disks;
+	// less than 0 is no limit.
 	RepairRate int64
 	// ScrubEvery is how long reading all blocks of this node takes, to find bad ones. 0 means a week, less than 0 never.
 	ScrubEvery time.Duration

@@ -114,8 +114,8 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 		if m.kind.Load != nil {
 			s.Load = m.kind.Load(m.id)
 		}
-		if m.kind.MissingCopies != nil {
-			s.MissingCopies = uint32(m.kind.MissingCopies(m.id))
+		if m.kind.Blocks != nil {
+			s.MissingCopies, s.CopyWeight = m.kind.Blocks(m.id)
 		}
 		s.Members = reportedMembers(st)
 		if c := m.group.Compared(); c != nil {

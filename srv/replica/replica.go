@@ -78,9 +78,9 @@ type Kind struct {
 	Applying func(g dc.GroupID, events []any)
 	// Load, if set, tells how many operations a second a group that this node leads has lately served. Leaders are balanced by it.
 	Load func(g dc.GroupID) float64
-	// MissingCopies, if set, tells how many copies the blocks of a group that this node leads may lack. It is sent with
-	// each heartbeat, and must not block.
-	MissingCopies func(g dc.GroupID) int
+	// Blocks, if set, tells of a group that this node leads how many copies its blocks may lack, and its claim to the
+	// nodes' repair rates. It is called for each heartbeat, and must not block.
+	Blocks func(g dc.GroupID) (missingCopies, copyWeight uint32)
 	// Register adds the kind's gRPC services to the node's server.
 	Register func(s grpc.ServiceRegistrar)
 }

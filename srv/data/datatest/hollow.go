@@ -29,6 +29,8 @@ type HollowConfig struct {
 	Fetch func(ctx context.Context, node dc.NodeID, blocks []file.Fetch) error
 	// FetchOne, if set, gives the result for each block of a call to fetch that succeeds.
 	FetchOne func(node dc.NodeID, block file.Fetch) error
+	// Lost, if set, tells whether a node lacks a block.
+	Lost func(node dc.NodeID, id file.BlockID) bool
 }
 
 // A Hollow is one data group, with the real state machine and replication manager, whose nodes store nothing: each
@@ -150,6 +152,12 @@ func (h *Hollow) Status() *dcpb.DataCareReply {
 	return out
 }
 
+// ReportLoss says that a node has lost a disk.
+func (h *Hollow) ReportLoss(n dc.NodeID) error {
+	_, err := h.service.Care(context.Background(), &dcpb.DataCareRequest{Header: Header(Group, n), Lost: true})
+	return err
+}
+
 // Header is that of a request of node n's daemon to group g.
 func Header(g dc.GroupID, n dc.NodeID) *dcpb.Header {
 	return &dcpb.Header{Group: uint64(g), Principal: &dcpb.Principal{Node: uint64(n)}}
@@ -163,7 +171,13 @@ func (s hollowStores) HaveBlocks(ctx context.Context, n dc.NodeID, ids []file.Bl
 			return nil, err
 		}
 	}
-	return slices.Repeat([]uint32{HollowBlockBytes}, len(ids)), nil
+	sizes := make([]uint32, len(ids))
+	for i, id := range ids {
+		if lost := s.h.cfg.Lost; lost == nil || !lost(n, id) {
+			sizes[i] = HollowBlockBytes
+		}
+	}
+	return sizes, nil
 }
 
 func (s hollowStores) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []file.Fetch) ([]error, error) {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/client"
@@ -45,13 +46,18 @@ type Node struct {
 	Log           *slog.Logger
 	// Worker says that the store is empty for ever.
 	Worker bool
+
+	repairRate atomic.Int64
 }
 
 // Usage describes the store.
 func (n *Node) Usage() *dcpb.MetaStore {
 	s := n.Blocks.Stats()
 	// A disk that is away may have the only copy of a block, so the node must not count as empty and be removed.
-	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(max(s.Blocks, s.DisksAway))}
+	return &dcpb.MetaStore{
+		UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(max(s.Blocks, s.DisksAway)),
+		RepairRate: n.repairRate.Load(),
+	}
 }
 
 // RefuseOlder sets whether release 0.11 refuses the store.
@@ -133,18 +139,27 @@ func (n *Node) StartPlanner(ctx context.Context) {
 
 // WatchMembers returns a data.CareConfig.Watch that follows the nodes at the leader of the meta group.
 func WatchMembers(meta *client.Meta) func() func(context.Context) ([]data.Member, error) {
-	return func() func(context.Context) ([]data.Member, error) {
+	return CareConfig(meta).Watch
+}
+
+// CareConfig returns a configuration that follows the nodes and the other groups at the leader of the meta group.
+func CareConfig(meta *client.Meta) (cfg data.CareConfig) {
+	var weight atomic.Int64
+	cfg.TotalWeight = func() int { return int(weight.Load()) }
+	cfg.Watch = func() func(context.Context) ([]data.Member, error) {
 		view := meta.NewNodeView()
 		return func(ctx context.Context) ([]data.Member, error) {
 			changed, err := view.Refresh(ctx)
+			weight.Store(int64(view.CopyWeight()))
 			members := make([]data.Member, len(changed))
 			for i, x := range changed {
 				members[i] = data.Member{
 					Node: x.ID, Name: x.Name, Up: x.Up, Dead: x.Dead, Drain: x.Drain, Removed: x.Removed,
-					Zone: x.Zone, Rack: x.Rack, Store: x.Store, HasStore: x.HasStore,
+					Zone: x.Zone, Rack: x.Rack, Store: x.Store, HasStore: x.HasStore, Rate: x.RepairRate,
 				}
 			}
 			return members, err
 		}
 	}
+	return cfg
 }

@@ -104,11 +104,14 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		parts.RegisterDirect, parts.Run = blocks.Register, []tree.Loop{local.CollectOften, local.Scrub}
 		admin := &disks.Service{Node: env.Node, Name: env.Name, Set: store, Files: b.data, Log: env.Log}
 		parts.RegisterAdmin, parts.Run = admin.Register, append(parts.Run, admin.Report)
+		parts.Run = append(parts.Run, func(ctx context.Context) { local.AdjustRate(ctx, store, env.Address) })
 	}
 	return parts, nil
 }
 
 func (b *set) dataService(env *tree.Env) *data.Service {
+	care := maintain.CareConfig(env.Meta)
+	care.Stores, care.Rate = b.data, b.core.RepairRate
 	return data.New(data.Config{
 		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
 		Formats: env.Gates(),
@@ -121,8 +124,6 @@ func (b *set) dataService(env *tree.Env) *data.Service {
 				return n.Worker, known
 			},
 		},
-		Care: data.CareConfig{
-			Stores: b.data, Watch: maintain.WatchMembers(env.Meta), Rate: b.core.RepairRate,
-		},
+		Care: care,
 	})
 }

@@ -1,12 +1,14 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dc/retry"
 )
 
 // Balance begins when the fullest node's store is this much fuller than the emptiest's, as parts of what each can hold, and ends when it is half as much: a
@@ -14,21 +16,41 @@ import (
 const (
 	balanceBegin = 0.10
 	balanceEnd   = 0.05
-	// balanceMost is how many bytes are queued at a time: then the stores are looked at anew.
-	balanceMost = 256 * dc.MiB
-	// balancePages is how many pages are searched in one go.
+	// A round queues what a node receives in balanceSeconds, or balanceLeast bytes. Then the stores are looked at again.
+	balanceSeconds = 30
+	balanceLeast   = 256 * dc.MiB
+	// balanceNodes is how many nodes give blocks in a round, and how many take them.
+	balanceNodes = 128
+	// balancePages is how many pages of a node's blocks are searched in a round.
 	balancePages = 16
 	// countForBalance is how old the count of what nodes hold may be when balancing begins.
 	countForBalance = 2 * time.Minute
 )
 
-// balance queues blocks of the fullest node for the emptiest. It goes by what the rows say, kept up to date move by move: what the stores say lags behind, and less
-// than that would have moved. It tells whether there is something to do.
+// A quota is what a node may give or take in a round. It brings the node to the mean at most, so nothing moves that
+// would have to move back.
+type quota struct {
+	node  dc.NodeID
+	share float64
+	bytes int64
+}
+
+// A cursor goes through a node's blocks again and again, until it has found nothing to move in a whole pass.
+type cursor struct {
+	after            file.BlockID
+	found, exhausted bool
+}
+
+// balance queues blocks of the fuller nodes for the emptier ones. It goes by what the rows say, kept up to date move by
+// move, because what the stores say lags behind. It tells whether to call it again at once.
 func (c *Manager) balance(ctx context.Context) bool {
+	began := c.balancing.Load()
+	if !began {
+		c.cursors = map[dc.NodeID]*cursor{}
+	}
 	c.mu.Lock()
-	full, empty, mean, ok := c.extremes()
-	spread, began := c.share(full)-c.share(empty), c.balancing.Load()
-	if !ok || spread < balanceEnd || !began && spread < balanceBegin || c.cfg.Allowed() != nil {
+	givers, takers, spread := c.quotas()
+	if spread < balanceEnd || !began && spread < balanceBegin || c.cfg.Allowed() != nil {
 		c.mu.Unlock()
 		c.balancing.Store(false)
 		return false
@@ -39,54 +61,143 @@ func (c *Manager) balance(ctx context.Context) bool {
 		c.mu.Unlock()
 		return !resting
 	}
-	// What brings one of the two to the mean of all, at most: nothing moves that would have to move back.
-	part := min(c.share(full)-mean, mean-c.share(empty))
-	capacity := min(c.nodes[full].Used+c.nodes[full].Free, c.nodes[empty].Used+c.nodes[empty].Free)
-	room := int64(part * float64(capacity) / c.parts())
 	c.mu.Unlock()
 	if !began {
-		c.log.Info("blocks move from the fullest node to the emptiest", "from", full.String(), "to", empty.String())
+		c.log.Info("blocks move from the fullest nodes to the emptiest", "from", len(givers), "to", len(takers))
 	}
 	c.balancing.Store(true)
-	queued, err := c.queueShifts(ctx, full, empty, min(room, balanceMost))
-	if err != nil || queued == 0 && c.balanceAt.IsZero() { // nothing fits in the whole of them: another time
-		c.balancing.Store(false)
-		return false
+	moves, err := c.chooseMoves(givers, takers)
+	if err == nil && len(moves) == 0 {
+		return retry.Sleep(ctx, scanBetween)
 	}
-	return queued == 0 // otherwise it goes on when they have moved
+	if err != nil || c.queueMoves(ctx, moves) == 0 {
+		c.balancing.Store(false)
+	}
+	return false // it goes on when they have moved
 }
 
-// queueShifts queues blocks of up to left bytes in all to move from one node to another, and tells how many.
-func (c *Manager) queueShifts(ctx context.Context, from, to dc.NodeID, left int64) (queued int, err error) {
-	for range balancePages {
-		ids, _ := c.index.list(from, c.balanceAt, scanPage)
-		var page []held
-		if len(ids) > 0 {
-			c.balanceAt = ids[len(ids)-1]
-			if page, err = c.inspect(ctx, c.view.Load().members, ids); err != nil {
-				return queued, err
-			}
+// quotas lists the nodes that give, fullest first, and those that take. They are at least half as far from the mean as
+// the farthest on their side. spread is the difference between those two. c.mu must be held.
+func (c *Manager) quotas() (givers, takers []quota, spread float64) {
+	var all []quota
+	var mean float64
+	for id, m := range c.members {
+		if s := c.nodes[id]; m.open() && s != nil && s.known {
+			all, mean = append(all, quota{node: id, share: c.share(id)}), mean+c.share(id)
 		}
+	}
+	mean /= float64(max(len(all), 1))
+	c.unbalanced = 0
+	for _, q := range all {
+		q.bytes = int64((q.share - mean) * float64(c.nodes[q.node].Used+c.nodes[q.node].Free) / c.parts())
+		if at := c.cursors[q.node]; q.bytes > 0 && (at == nil || !at.exhausted) {
+			givers = append(givers, q)
+		} else if q.bytes < 0 && c.room(q.node, 0) {
+			c.unbalanced -= q.bytes
+			q.bytes = min(-q.bytes, max(balanceLeast, balanceSeconds*c.nodeRate(q.node)))
+			takers = append(takers, q)
+		}
+	}
+	if len(givers) == 0 || len(takers) == 0 {
+		return nil, nil, 0
+	}
+	givers, takers = farthest(givers, mean), farthest(takers, mean)
+	var taken int64
+	for _, q := range takers {
+		taken += q.bytes
+	}
+	for i, q := range givers {
+		givers[i].bytes = min(q.bytes, taken/int64(len(givers))+dc.MaxBlockBytes)
+	}
+	return givers, takers, givers[0].share - takers[0].share
+}
+
+func farthest(side []quota, mean float64) []quota {
+	distance := func(q quota) float64 { return max(q.share-mean, mean-q.share) }
+	slices.SortFunc(side, func(a, b quota) int { return cmp.Compare(distance(b), distance(a)) })
+	least := distance(side[0]) / 2
+	return slices.DeleteFunc(side[:min(len(side), balanceNodes)], func(q quota) bool { return distance(q) < least })
+}
+
+// chooseMoves picks blocks by their rows, without asking any node.
+func (c *Manager) chooseMoves(givers, takers []quota) (moves []held, _ error) {
+	for _, from := range givers {
+		at := cmp.Or(c.cursors[from.node], &cursor{})
+		c.cursors[from.node] = at
+		hasRoom := func(q quota) bool { return q.bytes >= dc.MaxBlockBytes }
+		for range balancePages {
+			// Once something moves, a small rest of a quota is not worth a search.
+			if len(moves) >= maxQueued || len(moves) > 0 && !(hasRoom(from) && slices.ContainsFunc(takers, hasRoom)) {
+				break
+			}
+			ids, _ := c.index.list(from.node, at.after, scanPage)
+			if len(ids) == 0 {
+				*at = cursor{exhausted: !at.found && len(moves) == 0}
+				break
+			}
+			page, err := c.rows(file.BlockID{}, ids, len(ids))
+			if err != nil {
+				return nil, err
+			}
+			at.after = ids[len(ids)-1]
+			c.mu.Lock()
+			for _, h := range page {
+				if to := c.takerOf(h, from, takers); to != nil {
+					from.bytes, to.bytes = from.bytes-int64(h.Bytes), to.bytes-int64(h.Bytes)
+					h.shiftFrom, h.shiftTo = from.node, to.node
+					moves, at.found = append(moves, h), true
+				}
+			}
+			c.mu.Unlock()
+		}
+	}
+	return moves, nil
+}
+
+// takerOf chooses where a block is to move, or returns nil. That is the node with the most to take, unless copysets
+// matter: then it is one that forms a copyset with the other holders, or that all groups choose to do so.
+func (c *Manager) takerOf(h held, from quota, takers []quota) (best *quota) {
+	if from.bytes < int64(h.Bytes) || slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !c.members[n].Up }) {
+		return nil
+	}
+	rest := drop(h.Nodes, from.node)
+	thirds, matter := c.thirdsOf(rest)
+	score := func(q *quota) uint64 {
+		switch {
+		case !matter:
+			return uint64(q.bytes)
+		case slices.Contains(thirds, q.node):
+			return 1<<63 | uint64(q.bytes)
+		}
+		return pairOf(rest[0], rest[1]).affinity(q.node) >> 1
+	}
+	for i := range takers {
+		if q := &takers[i]; (best == nil || score(q) > score(best)) && c.mayShift(h, from.node, q.node) {
+			best = q
+		}
+	}
+	if best == nil || best.bytes < int64(h.Bytes) {
+		return nil
+	}
+	return best
+}
+
+// queueMoves queues the moves of the blocks whose holders all have them, and tells how many those are.
+func (c *Manager) queueMoves(ctx context.Context, moves []held) (queued int) {
+	for page := range slices.Chunk(moves, scanPage) {
+		asking, cancel := context.WithTimeout(ctx, findTimeout)
+		c.ask(asking, c.view.Load().members, page, nil)
+		cancel()
 		c.mu.Lock()
 		for _, h := range page {
-			h.shiftFrom, h.shiftTo = from, to
-			// A block more than that would only change places.
-			if t, ok := c.planNow(h); ok && left >= int64(t.bytes) && c.entries[h.Block] == nil {
-				left -= int64(t.bytes)
+			if t, ok := c.planNow(h); ok && c.entries[h.Block] == nil {
 				queued++
 				c.pushLocked(&entry{held: h, class: classBalance}, t)
 			}
 		}
 		c.mu.Unlock()
-		if len(ids) < scanPage {
-			c.balanceAt = file.BlockID{}
-			break
-		}
-		if left <= 0 {
-			break
-		}
 	}
-	return queued, nil
+	return queued
 }
 
 // share is how much of what a node can hold is taken by blocks that it should hold, from 0 to 1. c.mu must be held.
@@ -100,38 +211,23 @@ func (c *Manager) share(n dc.NodeID) float64 {
 
 func (c *Manager) parts() float64 { return float64(max(c.groups.Load(), 1)) }
 
-// extremes finds the fullest and the emptiest node of those that are open, and the mean share of all.
-func (c *Manager) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
-	n := 0
-	for id, m := range c.members {
-		if s := c.nodes[id]; !m.open() || s == nil || !s.known {
-			continue
-		}
-		n++
-		mean += c.share(id)
-		if full == 0 || c.share(id) > c.share(full) {
-			full = id
-		}
-		if empty == 0 || c.share(id) < c.share(empty) {
-			empty = id
-		}
-	}
-	return full, empty, mean / float64(max(n, 1)), full != 0 && full != empty
-}
-
-// shift plans the move of a whole block's copy from one node to another, if that makes nothing worse.
-func (c *Manager) shift(h held, from, to dc.NodeID) (task, bool) {
-	i := slices.Index(h.Nodes, from)
-	if i < 0 || slices.Contains(h.Nodes, to) || len(h.up) != len(h.Nodes) || !c.accepts(h, to, time.Now()) {
-		return task{}, false
+// mayShift tells whether a copy can move from one node to another without spreading the block worse.
+func (c *Manager) mayShift(h held, from, to dc.NodeID) bool {
+	if !slices.Contains(h.Nodes, from) || slices.Contains(h.Nodes, to) || !c.accepts(h, to, time.Now()) {
+		return false
 	}
 	rest := drop(h.Nodes, from)
 	zf, rf := c.shared(from, rest)
 	zt, rt := c.shared(to, rest)
-	if zt > zf || zt == zf && rt > rf {
+	return zt < zf || zt == zf && rt <= rf
+}
+
+// shift plans the move of a whole block's copy from one node to another, if that makes nothing worse.
+func (c *Manager) shift(h held, from, to dc.NodeID) (task, bool) {
+	if len(h.up) != len(h.Nodes) || !c.mayShift(h, from, to) {
 		return task{}, false
 	}
 	t := task{block: h.Block, bytes: h.Bytes, class: classBalance, copies: len(h.Nodes), target: to, from: h.up, was: h.Nodes, now: slices.Clone(h.Nodes)}
-	t.now[i], t.layout = to, h.Layout
+	t.now[slices.Index(h.Nodes, from)], t.layout = to, h.Layout
 	return t, true
 }

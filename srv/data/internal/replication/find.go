@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 	"missingos/srv/dc/retry"
 	"missingos/storage"
@@ -15,7 +16,7 @@ import (
 // findTimeout is how long a holder that does not answer can delay repairs. The other holders are enough to copy from.
 const findTimeout = 2 * time.Second
 
-// A walk goes through the indexed blocks of a node that is gone or draining.
+// A walk goes through the indexed blocks of a node that is gone or draining, or has lost some.
 //
 // A walk waits while its class of the queue is full. A node that is gone therefore has a second walk, for classLast,
 // which skips the blocks with more than one copy left and so runs ahead.
@@ -23,6 +24,7 @@ type walk struct {
 	node  dc.NodeID
 	class int
 	after file.BlockID
+	loss  bool // it skips the blocks that the node still has
 }
 
 // startWalksLocked replaces the walks of a node whose state has changed. Those of other nodes go on.
@@ -33,6 +35,24 @@ func (c *Manager) startWalksLocked(m Member) {
 		c.walks = append(c.walks, &walk{node: m.Node, class: classLast}, &walk{node: m.Node, class: classFew})
 	case m.Drain:
 		c.walks = append(c.walks, &walk{node: m.Node, class: classDrain})
+	}
+}
+
+// HearLoss takes the report that a node has lost copies, as with a disk.
+func (c *Manager) HearLoss(n dc.NodeID) {
+	c.searches.forget()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.walks = slices.DeleteFunc(c.walks, func(w *walk) bool { return w.node == n && w.loss })
+	c.walkForLossLocked(n)
+	c.restUntil = time.Time{}
+	c.dueAfterLocked(0)
+}
+
+func (c *Manager) walkForLossLocked(n dc.NodeID) {
+	if !slices.ContainsFunc(c.walks, func(w *walk) bool { return w.node == n && w.loss }) {
+		c.walks = append(c.walks, &walk{node: n, class: classFew, loss: true})
+		chans.Wake(c.wakeFinder)
 	}
 }
 
@@ -85,8 +105,13 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	members := c.view.Load().members
 	ids, last := c.index.list(w.node, w.after, scanPage)
 	look, err := ids, error(nil)
-	if w.class == classLast {
+	switch {
+	case w.class == classLast:
 		look, err = c.withOneCopy(members, ids)
+	case w.loss && !members[w.node].Up: // its return makes a scan due
+		look, last = nil, true
+	case w.loss && len(ids) > 0:
+		look, err = c.missingOn(ctx, w.node, ids)
 	}
 	var page []held
 	if err == nil && len(look) > 0 {
@@ -126,6 +151,19 @@ func (c *Manager) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) 
 	return selected, err
 }
 
+// missingOn selects the blocks that a node does not have, without reading their rows.
+func (c *Manager) missingOn(ctx context.Context, n dc.NodeID, ids []file.BlockID) (missing []file.BlockID, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, findTimeout)
+	defer cancel()
+	sizes, err := c.have(ctx, n, ids, nil)
+	for i, size := range sizes {
+		if size == 0 {
+			missing = append(missing, ids[i])
+		}
+	}
+	return missing, err
+}
+
 // inspect reads the rows of blocks and asks their nodes for them.
 func (c *Manager) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []file.BlockID) ([]held, error) {
 	page, err := c.rows(file.BlockID{}, ids, len(ids))
@@ -163,7 +201,7 @@ func (c *Manager) takeRetries() {
 	if len(c.retries) == maxNoted { // some may have been left out, and the index finds them sooner than a scan
 		walking := map[dc.NodeID]bool{}
 		for _, w := range c.walks {
-			walking[w.node] = true
+			walking[w.node] = walking[w.node] || !w.loss
 		}
 		for n, m := range c.members {
 			if m.leaving() && !walking[n] {

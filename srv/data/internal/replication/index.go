@@ -25,6 +25,7 @@ type blockIndex struct {
 	nodes    map[dc.NodeID]*blockSet
 	built    file.BlockID // the rows up to this one are in the index
 	complete bool
+	copysets copysets
 	// While a page is being read, events wait in deferred. Applied first, they would be undone by the older page.
 	reading  bool
 	deferred []data.Placed
@@ -44,6 +45,9 @@ func (x *blockIndex) build(local func(func(storage.Reader) error) error) (comple
 		for _, h := range page {
 			for _, n := range h.Nodes {
 				x.addLocked(n, h.Block)
+			}
+			if len(h.Nodes) == file.Replicas {
+				x.copysets.add(h.Nodes[0], h.Nodes[1], h.Nodes[2])
 			}
 			x.built = h.Block
 		}
@@ -77,6 +81,9 @@ func (x *blockIndex) applyLocked(e data.Placed) {
 	}
 	for _, n := range e.Now {
 		x.addLocked(dc.NodeID(n), e.Block)
+	}
+	if len(e.Now) == file.Replicas {
+		x.copysets.add(dc.NodeID(e.Now[0]), dc.NodeID(e.Now[1]), dc.NodeID(e.Now[2]))
 	}
 }
 

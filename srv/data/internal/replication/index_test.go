@@ -91,8 +91,8 @@ func TestTheIndexKeepsChangesMadeWhileItIsBuilt(t *testing.T) {
 func TestGroupsShareTheRateOfANode(t *testing.T) {
 	c := &Manager{cfg: Config{Rate: 1000}}
 	for groups, want := range map[uint32]int64{0: 1000, 1: 1000, 8: 125} {
-		if c.groups.Store(groups); c.nodeRate() != want {
-			t.Errorf("with %d groups each has %d, want %d", groups, c.nodeRate(), want)
+		if c.groups.Store(groups); c.nodeRate(1) != want {
+			t.Errorf("with %d groups each has %d, want %d", groups, c.nodeRate(1), want)
 		}
 	}
 }

@@ -124,12 +124,11 @@ func (all *searches) hear(e data.Placed) {
 	}
 }
 
-// HearLoss takes the report that some node has lost copies, as with a disk.
-func (c *Manager) HearLoss() {
-	c.searches.mu.Lock()
-	clear(c.searches.byNode)
-	c.searches.mu.Unlock()
-	c.Recheck()
+// forget makes all searches begin again.
+func (all *searches) forget() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	clear(all.byNode)
 }
 
 // MissingCopies estimates how many of the default number of copies are out of reach for the block that lacks most.

@@ -35,6 +35,8 @@ type Member struct {
 	// Store is what the node's heartbeats report, if HasStore. Otherwise the node is asked.
 	Store    file.Store
 	HasStore bool
+	// Rate is how many bytes a second the node offers to send and to receive; 0 if it does not say.
+	Rate int64
 }
 
 // open tells whether the node may take blocks.
@@ -54,8 +56,10 @@ type Config struct {
 	// members the first time, and then those that have changed.
 	Watch func() func(ctx context.Context) ([]Member, error)
 	// Rate is how many bytes of copies a node may send in a second, and how many it may receive, for all groups
-	// together. 0: 32 MiB; less than 0: no limit.
+	// together. 0: what each node offers; less than 0: no limit.
 	Rate int64
+	// TotalWeight gives the sum of [Manager.Weight] over all groups, or 0 if that is not known. Optional.
+	TotalWeight func() int
 	// Allowed says why blocks may not be relocated yet; see node's features. Optional.
 	Allowed func() error
 	// Every is how often members and reports are looked at; default 2 s. Tests shorten it.
@@ -63,7 +67,6 @@ type Config struct {
 }
 
 const (
-	defaultRate  = 32 * dc.MiB
 	careEvery    = 2 * time.Second
 	roundEvery   = time.Hour
 	retryFirst   = 2 * time.Second // after attempts that failed
@@ -106,8 +109,8 @@ type Manager struct {
 
 	wakeChecker, wakeFinder, wakeScanner, wakeWorker chan struct{}
 
-	polled    map[dc.NodeID]bool // nodes that are asked for their space; only watch uses it
-	balanceAt file.BlockID       // where the search for blocks to move goes on; only scan uses it
+	polled    map[dc.NodeID]bool    // nodes that are asked for their space; only watch uses it
+	cursors   map[dc.NodeID]*cursor // where the search for blocks to move goes on; only scan uses it
 	balancing atomic.Bool
 	changes   atomic.Uint64 // how often a block was added, deleted or moved
 
@@ -116,6 +119,8 @@ type Manager struct {
 	members    map[dc.NodeID]Member // those of view
 	nodes      map[dc.NodeID]*nodeState
 	targets    *targetList
+	claim      claim
+	unbalanced int64     // bytes that balancing has yet to move, at most
 	avoidUntil time.Time // the latest of any node
 	entries    map[file.BlockID]*entry
 	queue      [classes]classQueue
@@ -151,6 +156,8 @@ type counts struct {
 	recentAt         time.Time
 	busyFrom, busyAt time.Time // copying, without a pause of a window
 	lastErr          string
+	advancedAt       time.Time // when work was last done, or there was none
+	failedAt         time.Time
 }
 
 // A Proposer replicates a command of the leader's own.
@@ -158,8 +165,8 @@ type Proposer func(context.Context, *command.DataCommand) (*command.DataResult, 
 
 // New makes the manager of a term. The caller must call [Manager.Run], and pass all events to [Manager.Hear].
 func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Manager {
-	if cfg.Rate == 0 {
-		cfg.Rate = defaultRate
+	if cfg.TotalWeight == nil {
+		cfg.TotalWeight = func() int { return 0 }
 	}
 	if cfg.Every == 0 {
 		cfg.Every = careEvery
@@ -173,7 +180,8 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 		wakeScanner: make(chan struct{}, 1), wakeWorker: make(chan struct{}, 1),
 		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
 		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
-		retry: retryFirst, status: counts{copies: map[copyCount]uint64{}, recentAt: time.Now()},
+		retry:    retryFirst,
+		status:   counts{copies: map[copyCount]uint64{}, recentAt: time.Now(), advancedAt: time.Now()},
 		searches: searches{byNode: map[dc.NodeID]*search{}},
 	}
 	c.view.Store(&memberView{})
@@ -208,7 +216,7 @@ func (c *Manager) Recheck() { c.dueAfter(0) }
 //
 //   - watch follows the members and their free space.
 //   - buildIndex reads which node has which blocks.
-//   - find queues the blocks of nodes that are gone or draining, by the index.
+//   - find queues the blocks of nodes that are gone or draining or have lost a disk, by the index.
 //   - checkNoted queues blocks that were reported, and those whose copy failed.
 //   - scan counts all blocks, queues what the others have missed, and balances.
 //   - work copies what is queued.

@@ -37,6 +37,7 @@ type nodeState struct {
 	file.Store
 	known         bool  // Store is current
 	coming        int64 // bytes on the way to it
+	rate          int64 // see Member
 	send, receive budget
 	silentAt      time.Time // when it last let a question time out
 	avoidUntil    time.Time // it failed to fetch, and is given no copies until then
@@ -55,6 +56,10 @@ func (c *Manager) watch(ctx context.Context, listed chan<- struct{}) {
 			close(listed)
 			listed = nil
 		}
+		c.mu.Lock()
+		c.updateClaimLocked()
+		c.noteIdleLocked()
+		c.mu.Unlock()
 		if !retry.Sleep(ctx, c.cfg.Every) {
 			return
 		}
@@ -88,6 +93,7 @@ func (c *Manager) look(ctx context.Context, changes func(context.Context) ([]Mem
 		if c.nodes[m.Node] == nil {
 			c.nodes[m.Node] = &nodeState{}
 		}
+		c.nodes[m.Node].rate, m.Rate = m.Rate, 0
 		if !c.polled[m.Node] {
 			c.setStoreLocked(m.Node, m.Store, m.Up && !m.Removed)
 		}
@@ -272,8 +278,9 @@ func (l *targetList) node(t tier, i int) dc.NodeID {
 }
 
 // target chooses a node to hold a block beside others, none of except. It takes the nodes with room that share least
-// with the others. Of those it prefers one that the block can join a batch for, then the emptier of two that are not
-// busy. Its cost does not grow with the number of nodes. c.mu must be held.
+// with the others. Of those it prefers one that forms a copyset with them already, then one that the block can join a
+// batch for, then the emptier of two that are not busy. Its cost does not grow with the number of nodes. c.mu must be
+// held.
 func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 	now := time.Now()
 	fits := func(n dc.NodeID) bool {
@@ -282,30 +289,25 @@ func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 	if len(h.excluded) >= maxExcluded { // their whole rack or zone may be unable to fetch it
 		others = slices.Concat(others, h.excluded)
 	}
+	thirds, _ := c.thirdsOf(others)
 	for _, t := range c.targets.tiers(c.members, others) {
+		unfit := func(n dc.NodeID) bool {
+			zones, racks := c.shared(n, others)
+			return zones != t.zones || racks != t.racks || !fits(n)
+		}
+		known := slices.DeleteFunc(slices.Clone(thirds), unfit)
+		if len(known) > 1 && len(h.bad) > 0 { // that node has enough to do with the blocks that only it can take
+			known = drop(known, h.bad[0])
+		}
 		for _, n := range h.batched {
-			if zones, racks := c.shared(n, others); zones == t.zones && racks == t.racks && fits(n) {
+			if slices.Contains(known, n) || len(known) == 0 && !unfit(n) {
 				return n, true
 			}
 		}
-		var idle, busy dc.NodeID
-		for i, first, tried := 0, rand.IntN(t.size), 0; i < min(t.size, targetsVisited) && tried < targetsTried; i++ {
-			n := c.targets.node(t, (first+i)%t.size)
-			if !fits(n) {
-				continue
-			}
-			switch tried++; {
-			case !c.nodes[n].receive.ready(now):
-				busy = cmp.Or(busy, n)
-			case idle == 0:
-				idle = n
-			case c.use(n) < c.use(idle):
-				return n, true
-			default:
-				return idle, true
-			}
+		if len(known) > 0 {
+			return c.pick(len(known), func(i int) dc.NodeID { return known[i] }, fits, now), true
 		}
-		if n := cmp.Or(idle, busy); n != 0 {
+		if n := c.pick(t.size, func(i int) dc.NodeID { return c.targets.node(t, i) }, fits, now); n != 0 {
 			return n, true
 		}
 		if t.size > targetsVisited { // one of the rest may have room
@@ -313,6 +315,28 @@ func (c *Manager) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 		}
 	}
 	return 0, false
+}
+
+// pick looks at some of count nodes that fit. It gives the emptier of two that are not busy, or else any, or else 0.
+func (c *Manager) pick(count int, node func(int) dc.NodeID, fits func(dc.NodeID) bool, now time.Time) dc.NodeID {
+	var idle, busy dc.NodeID
+	for i, first, tried := 0, rand.IntN(count), 0; i < min(count, targetsVisited) && tried < targetsTried; i++ {
+		n := node((first + i) % count)
+		if !fits(n) {
+			continue
+		}
+		switch tried++; {
+		case !c.mayReceive(n, now):
+			busy = cmp.Or(busy, n)
+		case idle == 0:
+			idle = n
+		case c.use(n) < c.use(idle):
+			return n
+		default:
+			return idle
+		}
+	}
+	return cmp.Or(idle, busy)
 }
 
 // accepts tells whether a node can be given a copy of a block. c.mu must be held.

@@ -178,7 +178,11 @@ func (c *Manager) ask(ctx context.Context, members map[dc.NodeID]Member, page []
 	all.SetLimit(maxAsking)
 	for n, which := range asked {
 		all.Go(func() error {
-			sizes, err := c.have(ctx, n, page, which, own)
+			blocks := make([]file.BlockID, len(which))
+			for i, at := range which {
+				blocks[i] = page[at].Block
+			}
+			sizes, err := c.have(ctx, n, blocks, own)
 			if err != nil {
 				err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
 			}
@@ -200,8 +204,8 @@ func (c *Manager) ask(ctx context.Context, members map[dc.NodeID]Member, page []
 	_ = all.Wait()
 }
 
-// have asks one node for the sizes of some blocks of a page.
-func (c *Manager) have(ctx context.Context, n dc.NodeID, page []held, which []int, own silences) ([]uint32, error) {
+// have asks one node for the sizes of some blocks.
+func (c *Manager) have(ctx context.Context, n dc.NodeID, blocks []file.BlockID, own silences) ([]uint32, error) {
 	c.mu.Lock()
 	node, began := c.nodes[n], time.Now()
 	silentAt := node.silentAt
@@ -211,10 +215,6 @@ func (c *Manager) have(ctx context.Context, n dc.NodeID, page []held, which []in
 	c.mu.Unlock()
 	if began.Sub(silentAt) < silentFor {
 		return nil, dc.Errorf(dc.Unavailable, "block.have", n.String(), "no answer a moment ago")
-	}
-	blocks := make([]file.BlockID, len(which))
-	for i, at := range which {
-		blocks[i] = page[at].Block
 	}
 	sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
 	if err != nil && time.Since(began) >= findTimeout/2 {
@@ -331,6 +331,10 @@ func (c *Manager) plan(h held) (task, bool) {
 	if len(keep) == 1 {
 		t.class = classLast
 	}
+	if to, ok := c.shareRepair(h, keep); ok {
+		c.replace(&t, h, keep, to)
+		return t, true
+	}
 	for _, n := range h.bad {
 		if !c.accepts(h, n, time.Now()) {
 			continue
@@ -349,13 +353,25 @@ func (c *Manager) plan(h held) (task, bool) {
 	return c.tidy(t, h, keep)
 }
 
+// shareRepair chooses another node for a bad copy if more than a batch is waiting, as after the loss of a disk. The
+// node that has lost it is then only one candidate among all.
+func (c *Manager) shareRepair(h held, keep []dc.NodeID) (dc.NodeID, bool) {
+	waiting := c.queue[classLast].bytes + c.queue[classFew].bytes
+	if len(h.bad) == 0 || len(keep) >= h.Layout.Replicas() || waiting <= file.MaxFetchBytes || c.cfg.Allowed() != nil {
+		return 0, false
+	}
+	to, ok := c.target(h, keep, keep)
+	return to, ok && !slices.Contains(h.Nodes, to)
+}
+
 // replace has t add a node, in the place of one that does not count, if there is one.
 func (c *Manager) replace(t *task, h held, keep []dc.NodeID, to dc.NodeID) {
 	t.target, t.now = to, slices.Clone(h.Nodes)
 	for i, n := range t.now {
 		if !slices.Contains(keep, n) {
 			t.now[i] = to
-			if !slices.Contains(h.bad, n) {
+			// A missing copy needs no order to delete it.
+			if _, damaged := c.bad[file.BadCopy{Block: h.Block, Node: n}]; !damaged || !slices.Contains(h.bad, n) {
 				t.gone = append(t.gone, n)
 			}
 			return

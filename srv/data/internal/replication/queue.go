@@ -10,39 +10,14 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/rate"
 )
 
 const (
-	maxBatches     = 256 // under way in one group
-	maxNodeBatches = 4   // under way from one node, and to one node
+	maxBatches = 256 // under way in one group
 	// dispatchEvery is how often waiting copies are checked against the rate. A node keeps unused time for twice as
 	// long, so the wait costs it nothing.
 	dispatchEvery = 50 * time.Millisecond
 )
-
-// A budget limits what one node sends, or receives, for one group.
-type budget struct {
-	bucket  rate.Bucket
-	batches int // under way
-}
-
-func (b *budget) ready(now time.Time) bool {
-	return b.batches < maxNodeBatches && b.bucket.Debt(now) == 0
-}
-
-func (b *budget) spend(now time.Time, bytes int, perSecond int64) {
-	b.bucket.Charge(now, int64(bytes), perSecond, 2*dispatchEvery)
-}
-
-// nodeRate is this group's part of what a node may send, and receive, in a second; 0 is no limit. Groups do not
-// know of each other's copies, so each takes an equal part.
-func (c *Manager) nodeRate() int64 {
-	if c.cfg.Rate < 0 {
-		return 0
-	}
-	return max(c.cfg.Rate/int64(max(c.groups.Load(), 1)), 1)
-}
 
 // An entry is a block that needs work. It holds what was found, not what to do: that is planned when the work starts,
 // with the members of that moment.
@@ -100,6 +75,9 @@ func (c *Manager) enqueue(h held) {
 		c.postponeLocked(h)
 	case c.queue[t.class].blocks >= maxQueued && !h.awaited:
 		c.dueAfterLocked(0) // the next scan finds it again
+		for _, n := range h.bad {
+			c.walkForLossLocked(n)
+		}
 	default:
 		c.pushLocked(&entry{held: h, class: t.class}, t)
 	}
@@ -138,10 +116,10 @@ func (c *Manager) postponeLocked(h held) {
 
 func (c *Manager) pushLocked(e *entry, t task) {
 	var source dc.NodeID
-	if t.target != 0 {
-		source = t.from[rand.IntN(len(t.from))]
-	}
 	q := &c.queue[e.class]
+	if t.target != 0 {
+		source = q.shortestLane(t.from)
+	}
 	if q.lanes == nil {
 		q.lanes = map[dc.NodeID]*lane{}
 	}
@@ -158,6 +136,21 @@ func (c *Manager) pushLocked(e *entry, t task) {
 	q.blocks, q.bytes = q.blocks+1, q.bytes+int64(e.Bytes)
 	c.entries[e.Block] = e
 	chans.Wake(c.wakeWorker)
+}
+
+// shortestLane chooses the source that has the least waiting, at random among equals.
+func (q *classQueue) shortestLane(sources []dc.NodeID) (best dc.NodeID) {
+	least, first := 0, rand.IntN(len(sources))
+	for i := range sources {
+		n, waiting := sources[(first+i)%len(sources)], 0
+		if l := q.lanes[n]; l != nil {
+			waiting = len(l.entries)
+		}
+		if best == 0 || waiting < least {
+			best, least = n, waiting
+		}
+	}
+	return best
 }
 
 func (c *Manager) dequeueLocked(e *entry) {
@@ -225,12 +218,12 @@ func (c *Manager) dispatchLocked(now time.Time) (batches []*batch, waiting bool)
 // takeLocked makes batches of the first entries of a lane, together what the rate allows in a second and one block at
 // least. If it stops at a busy target, it names that.
 func (c *Manager) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool) (batches []*batch, busy dc.NodeID) {
-	source := c.nodes[l.source]
-	if source != nil && c.members[l.source].Up && (reserved[l.source] || !source.send.ready(now)) {
+	source, rate := c.nodes[l.source], c.nodeRate(l.source)
+	if source != nil && c.members[l.source].Up && (reserved[l.source] || !source.send.ready(now, rate)) {
 		return nil, 0
 	}
 	most, total := file.MaxFetchBytes, 0
-	if rate := c.nodeRate(); rate > 0 {
+	if rate > 0 {
 		most = int(min(rate, file.MaxFetchBytes))
 	}
 	var targets []dc.NodeID
@@ -245,10 +238,10 @@ func (c *Manager) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool
 				return batches, 0
 			}
 			if at < 0 {
-				if t.target != 0 && (reserved[t.target] || !c.nodes[t.target].receive.ready(now)) {
+				if t.target != 0 && (reserved[t.target] || !c.mayReceive(t.target, now)) {
 					return batches, t.target
 				}
-				if c.batches == maxBatches || source != nil && source.send.batches == maxNodeBatches {
+				if c.batches == maxBatches || source != nil && !source.send.hasSlot(rate) {
 					return batches, 0
 				}
 				at, targets = len(batches), append(targets, t.target)
@@ -299,8 +292,8 @@ func (c *Manager) startLocked(b *batch, e *entry, t task, now time.Time) {
 		t.from = append([]dc.NodeID{b.source}, drop(t.from, b.source)...) // the others only if it fails
 		b.bytes += t.bytes
 		c.nodes[b.target].coming += int64(t.bytes)
-		c.nodes[b.source].send.spend(now, t.bytes, c.nodeRate())
-		c.nodes[b.target].receive.spend(now, t.bytes, c.nodeRate())
+		c.nodes[b.source].send.spend(now, t.bytes, c.nodeRate(b.source))
+		c.nodes[b.target].receive.spend(now, t.bytes, c.nodeRate(b.target))
 	}
 	b.tasks = append(b.tasks, t)
 }

@@ -79,3 +79,26 @@ func TestASearchForATargetThatIsCutShortMakesAScanDue(t *testing.T) {
 		t.Errorf("got target %s and a scan in %v, want none and one soon", n, time.Until(c.dueAt))
 	}
 }
+
+func TestABusyGroupGetsTheRateOfIdleOnes(t *testing.T) {
+	var w claim
+	for _, step := range []struct {
+		what                  string
+		second, needed, total int
+		want                  int64 // of 900, with ten groups
+	}{
+		{"the others may not know of it yet", 0, moveWeight, moveWeight, 90},
+		{"alone", 6, moveWeight, moveWeight, 900},
+		{"a short pause", 8, 0, moveWeight, 900},
+		{"another group repairs", 10, moveWeight, moveWeight + repairWeight, 100},
+		{"it begins to repair too", 12, repairWeight, moveWeight + repairWeight, 90},
+		{"both repair", 18, repairWeight, 2 * repairWeight, 450},
+		{"the sum is not known", 20, repairWeight, 0, 90},
+		{"idle", 30, 0, repairWeight, 90},
+	} {
+		w.update(time.Unix(int64(step.second), 0), step.needed, step.total)
+		if got := w.part(900, 10); got != step.want {
+			t.Errorf("%s: got %d, want %d", step.what, got, step.want)
+		}
+	}
+}

@@ -40,11 +40,15 @@ func (c *Manager) tell() *dcpb.DataCareReply {
 	out := &dcpb.DataCareReply{
 		Blocks: s.blocks, Bytes: s.bytes, Lost: s.lost, Short: s.short, Rate: s.rate(),
 		Done: s.done, DoneBytes: s.doneBytes, Failed: s.failed, Doing: c.doingLocked(), LastError: s.lastErr,
-		Wanted: uint64(s.wanted), RateLimit: c.cfg.Rate,
+		Wanted: uint64(s.wanted), RateLimit: c.wholeRate(0),
 	}
 	for _, q := range c.queue {
 		out.Queued, out.QueuedBytes = out.Queued+uint64(q.blocks), out.QueuedBytes+uint64(q.bytes)
 		out.Moving += uint64(q.running)
+	}
+	out.LeftBytes = max(c.leftLocked(), out.QueuedBytes)
+	if stalled := time.Since(s.advancedAt); stalled > retryMost {
+		out.StalledMs = stalled.Milliseconds()
 	}
 	if !s.counted.IsZero() {
 		out.CountedMs = s.counted.UnixMilli()
@@ -62,7 +66,7 @@ func (c *Manager) tell() *dcpb.DataCareReply {
 		if sp := c.nodes[id]; sp != nil && sp.known {
 			st.Known, st.Used, st.Free, st.Blocks = true, sp.Used, sp.Free, sp.Blocks
 		}
-		out.Stores = append(out.Stores, st)
+		out.Stores, out.RateLimit = append(out.Stores, st), max(out.RateLimit, c.wholeRate(id))
 	}
 	slices.SortFunc(out.Stores, func(a, b *dcpb.DataStore) int { return cmp.Compare(a.Node, b.Node) })
 	return out

@@ -291,6 +291,11 @@ func (c *Manager) relocate(ctx context.Context, m *command.DataRelocate) (*comma
 func (c *Manager) tally(done []task, failed int) {
 	s := &c.status
 	s.failed += uint64(failed)
+	if len(done) > 0 {
+		s.advancedAt = time.Now()
+	} else if failed > 0 {
+		s.failedAt = time.Now()
+	}
 	for _, t := range done {
 		for _, n := range t.was {
 			if n == t.target || t.now != nil && !slices.Contains(t.now, n) { // put right, or left out
