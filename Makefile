@@ -72,7 +72,7 @@ LONG_ALONE := missingos/tests/bench/groups $(QUIET)
 .PHONY: test-core test-sim test-tour test-packages test-s3 test-race test-unraced test-daemons test-script test-quiet
 .PHONY: deps-mount long-compute long-daemons long-packages api-baseline compat-fixture restart-fixture
 .PHONY: test-plain soak share install uninstall package test-package
-.PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
+.PHONY: bench bench-cell bench-groups bench-scale bench-size bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -270,6 +270,10 @@ bench-groups: ## what a thousand idle groups cost: time to all leaders, processo
 bench-scale: ## the processor time of meta's leader and of block repair with 200, 2,000 and 20,000 hollow nodes
 	$(GO) test ./tests/bench/scale/meta -run VirtualTime -count 1 -v -args -sizes 200,2000,20000
 	@for part in tests/bench/scale/*/; do $(GO) run ./$$part || exit; done
+
+bench-size: ## upkeep at the size of real disks, and at a tenth: repair and balancing, a block store, a shard
+	@for scale in 4 40; do $(TEST) -v -timeout 0 ./srv/data/internal/rack -args -scale $$scale || exit; done
+	@for part in tests/bench/size/*/; do $(GO) run ./$$part $(BENCHFLAGS) || exit; done
 
 bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
