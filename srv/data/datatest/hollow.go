@@ -158,6 +158,12 @@ func (h *Hollow) ReportLoss(n dc.NodeID) error {
 	return err
 }
 
+// LastCopy takes one step of the search for a block that only node n has.
+func (h *Hollow) LastCopy(n dc.NodeID, unusable ...uint64) (*dcpb.DataLastCopyReply, error) {
+	q := &dcpb.DataLastCopyRequest{Header: Header(Group, 1), Node: uint64(n), Unusable: unusable}
+	return h.service.LastCopy(context.Background(), q)
+}
+
 // Header is that of a request of node n's daemon to group g.
 func Header(g dc.GroupID, n dc.NodeID) *dcpb.Header {
 	return &dcpb.Header{Group: uint64(g), Principal: &dcpb.Principal{Node: uint64(n)}}
