@@ -157,7 +157,7 @@ func TestCompressedBlocksAreFoundAgain(t *testing.T) {
 		case 4, 10:
 			err = s.Replace(id, 1, data)
 		case 1, 6:
-			err = s.checkpoint()
+			err = s.checkpoint(true)
 		}
 		if err != nil {
 			t.Fatal(err)

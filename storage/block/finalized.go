@@ -42,7 +42,7 @@ func RefuseOlder(dir string) error {
 	s := &Store{cfg: Config{Dir: dir}}
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
-		err = s.loadIdentity()
+		err = s.readIdentity()
 	}
 	if err != nil {
 		return dc.Wrap(err, "mark block store", dir)

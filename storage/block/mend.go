@@ -1,8 +1,6 @@
 package block
 
 import (
-	"time"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -11,7 +9,7 @@ import (
 func (s *Store) Size(id file.BlockID) (int, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p, ok := s.index[id]
+	p, ok := s.index.get(id)
 	return int(p.bytes), ok
 }
 
@@ -34,24 +32,17 @@ func (s *Store) Replace(id file.BlockID, ino file.Ino, data []byte) error {
 
 // exchange puts a new record into the index where an old one is.
 func (s *Store) exchange(h *header, seg *segment) error {
-	need := h.room()
 	s.mu.Lock()
 	seg.dirty = true
-	seg.live += need
-	old, had := s.index[h.id]
-	s.index[h.id] = h.place()
-	s.written.Add(1)
+	seg.blocks++
+	old, had := s.index.get(h.id)
 	var oldSeg *segment
-	empty := false
 	if had {
-		oldSeg = s.segments[old.segment]
-		s.bytes -= old.room()
-		oldSeg.live -= old.room()
-		s.freeAt = time.Time{}
-		if empty = oldSeg.live == 0 && oldSeg != s.active && len(oldSeg.writing) == 0; empty {
-			delete(s.segments, old.segment)
-		}
+		oldSeg = s.dropLocked(h.id, old)
 	}
+	empty := had && s.retireLocked(oldSeg)
+	s.changeLocked(entry{h.id, h.place()})
+	s.written.Add(1)
 	s.mu.Unlock()
 	if !had {
 		return nil

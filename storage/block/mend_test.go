@@ -99,7 +99,7 @@ func TestReplaceFreesSegmentsThatItEmpties(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustRead(t, s, id, want)
-	if _, err := os.Stat(s.segmentPath(1)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(s.cfg.Dir, segmentName(1))); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("the empty segment is still there: %v", err)
 	}
 }

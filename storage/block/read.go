@@ -46,6 +46,8 @@ func (s *Store) read(id file.BlockID, off int64, dst []byte, verify bool) (int, 
 		switch {
 		case again == nil || now != p: // deleted or replaced meanwhile
 			p, seg = now, again
+		case outOfDescriptors(err):
+			return 0, nil, dc.Errorf(dc.Unavailable, op, id.String(), "node %s: %v", s.cfg.Node, err)
 		case err != nil:
 			return 0, nil, dc.Errorf(dc.Corrupt, op, id.String(), "node %s: %d bytes from %d on: %v", s.cfg.Node, len(dst), off, err)
 		default:
@@ -163,5 +165,5 @@ func (s *Store) ReadAhead(id file.BlockID, off, n int64) {
 	if off == 0 {
 		from = p.offset()
 	}
-	_ = onFile(seg.f, func(fd int) error { return unix.Fadvise(fd, from, to-from, unix.FADV_WILLNEED) }) // only advice
+	_ = seg.f.control(func(fd int) error { return unix.Fadvise(fd, from, to-from, unix.FADV_WILLNEED) }) // only advice
 }

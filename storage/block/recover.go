@@ -14,37 +14,31 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"missingos/srv/dc/file"
 	"missingos/srv/dc/fsync"
 )
 
 const (
-	identityName   = "IDENTITY"
-	identityBytes  = 24
-	identityMagic  = 0x4449424344 // "DCBID"
-	checkpointName = "INDEX"
-	checkpointMark = 0x58494344 // "DCIX"
+	identityName  = "IDENTITY"
+	identityBytes = 24
+	identityMagic = 0x4449424344 // "DCBID"
 
-	// These take their place in a store that has had a compressed record.
-	identityCompressed   = 0x324449424344 // "DCBID2"
-	checkpointCompressed = 0x32494344     // "DCI2": each block's entry ends with shape.compressed
+	// This takes its place in a store that has had a compressed record.
+	identityCompressed = 0x324449424344 // "DCBID2"
 )
 
 func putMagic(b []byte, m uint32) { binary.LittleEndian.PutUint32(b, m) }
 
-// load brings the store up: identity and boot counter, checkpoint, scan.
+// load brings the store up: identity, checkpoint, boot counter, scan.
 func (s *Store) load() error {
-	if err := os.MkdirAll(s.cfg.Dir, 0o700); err != nil {
+	if err := s.readIdentity(); err != nil {
 		return err
 	}
-	if err := s.loadIdentity(); err != nil {
+	s.loadCheckpoint()
+	if err := s.countBoot(); err != nil {
 		return err
 	}
-	taken, err := s.loadCheckpoint()
-	if err != nil {
-		s.cfg.Log.Warn("block checkpoint is unusable: scanning everything", "dir", s.cfg.Dir, "err", err)
-		clear(s.index)
-		taken = nil
+	if s.journal.offset > 0 {
+		_ = s.appendJournal(nil, nil) // a full disk must open; without this the next opening scans more
 	}
 	names, err := s.segmentFiles()
 	if err != nil {
@@ -52,18 +46,24 @@ func (s *Store) load() error {
 	}
 	for _, name := range names {
 		var n uint32
-		if _, err := fmt.Sscanf(filepath.Base(name), "seg-%08d", &n); err != nil {
+		name = filepath.Base(name)
+		if _, err := fmt.Sscanf(name, "seg-%08d", &n); err != nil || name != segmentName(n) {
 			continue
 		}
-		f, err := os.OpenFile(name, os.O_RDWR, 0)
-		if err != nil {
-			return err
-		}
-		s.active = &segment{number: n, f: f, end: taken[n], writing: map[int64]bool{}}
-		s.segments[n] = s.active
+		s.active = &segment{number: n, f: s.files.segment(n), end: s.storedEnds[n], writing: map[int64]bool{}}
+		s.segments[n], s.lastSegment = s.active, n
 		if err := s.scan(s.active); err != nil {
 			return err
 		}
+	}
+	for n := range s.storedEnds { // a new segment must not be taken for one whose file was lost
+		s.lastSegment = max(s.lastSegment, n)
+	}
+	if s.active != nil {
+		if _, err := s.active.f.acquire(0); err != nil {
+			return err
+		}
+		s.unsynced = []*segment{s.active}
 	}
 	return s.takeStock()
 }
@@ -79,8 +79,8 @@ func (s *Store) segmentFiles() (paths []string, err error) {
 	return paths, err
 }
 
-// loadIdentity reads the salt and counts this opening, durably, before any id is given out.
-func (s *Store) loadIdentity() error {
+// readIdentity reads the salt and the count of openings, or makes a salt for a new store.
+func (s *Store) readIdentity() error {
 	path := filepath.Join(s.cfg.Dir, identityName)
 	b, err := os.ReadFile(path)
 	switch {
@@ -104,6 +104,11 @@ func (s *Store) loadIdentity() error {
 		s.marked.Store(binary.LittleEndian.Uint64(b) != identityMagic)
 		s.finalized = binary.LittleEndian.Uint64(b) == identityFinalized
 	}
+	return nil
+}
+
+// countBoot counts this opening, durably, before any id is given out or any segment changes.
+func (s *Store) countBoot() error {
 	s.boot++
 	// A store that is restored from an old copy repeats the count, so the sequence starts at a random number.
 	var start [8]byte
@@ -139,12 +144,17 @@ func (s *Store) writeIdentity(magic uint64) error {
 
 // scan takes in the records from seg.end on, verifying their data, makes them durable, and leaves end after the last of them.
 func (s *Store) scan(seg *segment) error {
-	st, err := seg.f.Stat()
+	st, err := s.files.dir.Stat(seg.f.name)
+	if err != nil || st.Size() <= seg.end {
+		return err
+	}
+	f, err := seg.f.acquire(0)
 	if err != nil {
 		return err
 	}
+	defer seg.f.release()
 	// After a failed sync, the kernel can keep pages as clean that never reached the disk.
-	_ = onFile(seg.f, func(fd int) error { return unix.Fadvise(fd, seg.end, 0, unix.FADV_DONTNEED) }) // only advice
+	_ = onFile(f, func(fd int) error { return unix.Fadvise(fd, seg.end, 0, unix.FADV_DONTNEED) }) // only advice
 	head := make([]byte, align)
 	last := seg.end
 	for at := seg.end; at < st.Size(); {
@@ -154,7 +164,7 @@ func (s *Store) scan(seg *segment) error {
 		}
 		h, ok := decodeHeader(head[:n], s.salt, seg.number, at)
 		if !ok { // torn, or a write that never happened: the next record starts at some later page
-			at += align
+			at = seg.f.nextData(at+align, st.Size())
 			continue
 		}
 		next := at + h.room()
@@ -167,17 +177,17 @@ func (s *Store) scan(seg *segment) error {
 				at += align
 				continue
 			}
-			s.index[h.id] = h.place()
+			s.changeLocked(entry{h.id, h.place()})
 		}
 		at, last = next, next
 	}
 	if last < st.Size() {
-		if err := seg.f.Truncate(last); err != nil {
+		if err := f.Truncate(last); err != nil {
 			return err
 		}
 	}
 	if last > seg.end { // what a killed daemon wrote may be in the page cache only, and no Sync would know of it
-		if err := onFile(seg.f, s.cfg.fdatasync); err != nil {
+		if err := onFile(f, s.cfg.fdatasync); err != nil {
 			return fmt.Errorf("fdatasync of %s: %w", seg.f.Name(), err)
 		}
 	}
@@ -198,96 +208,25 @@ func (seg *segment) isWhole(h *header) (bool, error) {
 
 // takeStock counts what the index holds and removes sealed segments that hold nothing.
 func (s *Store) takeStock() error {
-	for id, p := range s.index {
-		seg := s.segments[p.segment]
+	var gone []entry
+	for e := range s.index.all() {
+		seg := s.segments[e.segment]
 		if seg == nil {
-			delete(s.index, id) // its segment was emptied and removed after the checkpoint
+			gone = append(gone, entry{id: e.id}) // its segment was emptied and removed after the checkpoint
 			continue
 		}
-		seg.live += p.room()
-		s.bytes += p.room()
+		seg.blocks++
+		s.bytes += e.room()
 	}
-	for n, seg := range s.segments {
-		if seg.live > 0 || seg == s.active {
-			continue
-		}
-		delete(s.segments, n)
-		if err := errors.Join(os.Remove(seg.f.Name()), seg.f.Close()); err != nil {
-			return err
+	for _, e := range gone {
+		s.index.apply(e) // not journaled, so that the blocks of a file that was only away for a while are found again
+	}
+	for _, seg := range s.segments {
+		if s.retireLocked(seg) {
+			if err := seg.f.remove(); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
-}
-
-// checkpoint writes the index as of now, so that the next Open scans only what comes after. Everything in it is synced first.
-func (s *Store) checkpoint() error {
-	s.mu.Lock()
-	mark := uint32(checkpointMark)
-	if s.marked.Load() {
-		mark = checkpointCompressed
-	}
-	b := binary.LittleEndian.AppendUint32(nil, mark)
-	b = binary.LittleEndian.AppendUint64(b, s.salt)
-	b = binary.LittleEndian.AppendUint32(b, uint32(len(s.segments)))
-	for n, seg := range s.segments {
-		end := seg.end
-		for at := range seg.writing {
-			end = min(end, at)
-		}
-		b = binary.LittleEndian.AppendUint32(b, n)
-		b = binary.LittleEndian.AppendUint64(b, uint64(end))
-	}
-	b = binary.LittleEndian.AppendUint64(b, uint64(len(s.index)))
-	for id, p := range s.index {
-		b = id.Append(b)
-		b = binary.LittleEndian.AppendUint32(b, p.segment)
-		b = binary.LittleEndian.AppendUint32(b, p.page)
-		b = binary.LittleEndian.AppendUint32(b, p.bytes)
-		if mark == checkpointCompressed {
-			b = binary.LittleEndian.AppendUint32(b, p.compressed)
-		}
-	}
-	s.since = 0
-	s.mu.Unlock()
-	if err := s.Sync(); err != nil {
-		return err
-	}
-	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-	return fsync.WriteFile(filepath.Join(s.cfg.Dir, checkpointName), b)
-}
-
-// loadCheckpoint fills the index and tells how far each segment has been taken in. Without a checkpoint it does nothing.
-func (s *Store) loadCheckpoint() (map[uint32]int64, error) {
-	b, err := os.ReadFile(filepath.Join(s.cfg.Dir, checkpointName))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if len(b) < 28 || crc32.Checksum(b[:len(b)-4], castagnoli) != binary.LittleEndian.Uint32(b[len(b)-4:]) {
-		return nil, errors.New("its checksum does not match")
-	}
-	mark := binary.LittleEndian.Uint32(b)
-	if mark != checkpointMark && mark != checkpointCompressed || binary.LittleEndian.Uint64(b[4:]) != s.salt {
-		return nil, errors.New("it belongs to another store")
-	}
-	taken := map[uint32]int64{}
-	n := binary.LittleEndian.Uint32(b[12:])
-	b = b[16:]
-	for range n {
-		taken[binary.LittleEndian.Uint32(b)] = int64(binary.LittleEndian.Uint64(b[4:]))
-		b = b[12:]
-	}
-	blocks := binary.LittleEndian.Uint64(b)
-	b = b[8:]
-	for range blocks {
-		id, _ := file.ParseBlockID(b[:file.BlockIDBytes])
-		p := place{binary.LittleEndian.Uint32(b[16:]), binary.LittleEndian.Uint32(b[20:]), shape{bytes: binary.LittleEndian.Uint32(b[24:])}}
-		if b = b[28:]; mark == checkpointCompressed {
-			p.compressed, b = binary.LittleEndian.Uint32(b), b[4:]
-		}
-		s.index[id] = p
-	}
-	return taken, nil
 }

@@ -367,16 +367,32 @@ func (d *device) delete(id file.BlockID) error {
 }
 
 // Blocks is [Store.Blocks].
-func (s *Set) Blocks() (ids []file.BlockID) {
+func (s *Set) Blocks() []file.BlockID {
+	var cursors []cursor
+	count := 0
+	s.deleteMu.Lock() // no block leaves one disk for another meanwhile
+	for _, k := range s.list() {
+		if d := k.working(); d != nil {
+			x := d.store.snapshot()
+			cursors, count = append(cursors, x.first()), count+x.count
+		}
+	}
+	s.deleteMu.Unlock()
+	return mergeIDs(count, cursors...)
+}
+
+// BlocksAfter is [Store.BlocksAfter].
+func (s *Set) BlocksAfter(after file.BlockID, limit int) (ids []file.BlockID) {
 	s.deleteMu.Lock() // no block leaves one disk for another meanwhile
 	defer s.deleteMu.Unlock()
 	for _, k := range s.list() {
 		if d := k.working(); d != nil {
-			ids = append(ids, d.store.Blocks()...)
+			ids = append(ids, d.store.BlocksAfter(after, limit)...)
 		}
 	}
 	slices.SortFunc(ids, file.BlockID.Compare)
-	return slices.Compact(ids)
+	ids = slices.Compact(ids)
+	return ids[:min(limit, len(ids))]
 }
 
 // Stats is [Store.Stats] of all disks together. Those on one filesystem share its free space.

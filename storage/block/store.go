@@ -4,12 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"maps"
 	"os"
-	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,15 +14,13 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/srv/dc/fsync"
 )
 
 const (
-	maxBlock        = dc.MaxBlockBytes
-	syncEvery       = time.Second
-	checkpointEvery = 256 * dc.MiB
-	writeBackFrom   = 256 * dc.KiB
-	spaceFresh      = 100 * time.Millisecond
+	maxBlock      = dc.MaxBlockBytes
+	syncEvery     = time.Second
+	writeBackFrom = 256 * dc.KiB
+	spaceFresh    = 100 * time.Millisecond
 )
 
 // Config says where and how a store keeps blocks.
@@ -47,7 +41,9 @@ type Config struct {
 	Fatal func(error)
 	Log   *slog.Logger
 
-	fdatasync func(fd int) error // of segments; tests watch it
+	fdatasync func(fd int) error   // of segments; tests watch it
+	fsync     func(*os.File) error // of the index files and the directory
+	maxOpen   int                  // replaces maxOpenSegments
 }
 
 // Stats tells what a store holds and what it has room for.
@@ -68,7 +64,8 @@ type Store struct {
 	seq     atomic.Uint64
 	written atomic.Uint64 // puts finished
 	stop    context.CancelFunc
-	done    chan struct{}
+	running sync.WaitGroup
+	files   fileCache
 
 	decoded [maxDecoded]decoded
 
@@ -77,21 +74,36 @@ type Store struct {
 	// finalized is under markMu. See RefuseOlder.
 	finalized bool
 
-	growMu sync.Mutex // held while a segment is created
+	growMu      sync.Mutex // held while a segment is created
+	lastSegment uint32     // the highest number that a file or the stored index has
+
+	checkpointMu sync.Mutex
+	journal      journalTail
+	storedEnds   segmentEnds // as INDEX and the journal have them
+	unfreed      unfreed
 
 	syncMu sync.Mutex
 	synced uint64 // puts made durable
 
 	mu       sync.Mutex
 	failed   error
-	index    map[file.BlockID]place
+	index    *index
 	segments map[uint32]*segment
 	active   *segment
+	// unsynced has the active segment, and sealed ones until their last record is synced. Their files stay open, or
+	// the kernel could forget that it failed to write them.
+	unsynced []*segment
 	bytes    int64 // taken by live records
-	since    int64 // written since the last checkpoint
 	size     int64 // of the disk
 	free     int64 // of the disk, as of freeAt
 	freeAt   time.Time
+
+	// These are under mu too.
+	changes      []entry   // since the last checkpoint
+	deletedAt    time.Time // of the first deletion among them
+	sinceJournal backlog
+	sinceIndex   backlog
+	badIndex     bool // INDEX is damaged or unsorted
 }
 
 // A place is where a block's record lies.
@@ -105,9 +117,9 @@ func (p place) offset() int64 { return int64(p.page) * align }
 
 type segment struct {
 	number  uint32
-	f       *os.File
+	f       *segmentFile
 	end     int64          // where the next record goes
-	live    int64          // bytes of records in the index
+	blocks  int            // in the index
 	writing map[int64]bool // offsets of records being written
 	dirty   bool
 }
@@ -130,26 +142,38 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.fdatasync == nil {
 		cfg.fdatasync = unix.Fdatasync
 	}
-	s := &Store{cfg: cfg, index: map[file.BlockID]place{}, segments: map[uint32]*segment{}, done: make(chan struct{})}
+	if cfg.fsync == nil {
+		cfg.fsync = (*os.File).Sync
+	}
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, dc.Wrap(err, "block.open", cfg.Dir)
+	}
+	dir, err := os.OpenRoot(cfg.Dir)
+	if err != nil {
+		return nil, dc.Wrap(err, "block.open", cfg.Dir)
+	}
+	s := &Store{
+		cfg: cfg, segments: map[uint32]*segment{},
+		files: fileCache{dir: dir, limit: cmp.Or(cfg.maxOpen, maxOpenSegments), open: map[*segmentFile]bool{}},
+	}
 	if err := s.load(); err != nil {
-		s.closeFiles()
+		_ = s.files.close()
 		return nil, dc.Wrap(err, "block.open", cfg.Dir)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.stop = cancel
-	go s.background(ctx)
+	due := make(chan struct{}, 1)
+	s.running.Go(func() { s.background(ctx, due) })
+	s.running.Go(func() { s.keepIndex(ctx, due) })
 	return s, nil
 }
 
 // Close syncs, writes a checkpoint and closes the files. The store must not be used by then.
 func (s *Store) Close() error {
 	s.stop()
-	<-s.done
-	err := s.Sync()
-	if err == nil {
-		err = s.checkpoint()
-	}
-	return errors.Join(err, s.closeFiles())
+	s.running.Wait()
+	// INDEX is rewritten, because an older release, which reads no journal, may come next.
+	return errors.Join(s.checkpoint(true), s.files.close())
 }
 
 // NewID gives the id for a block that this node is about to write somewhere; it is unique for ever.
@@ -215,7 +239,7 @@ func (seg *segment) write(h *header, data []byte) error {
 		return err
 	}
 	if len(data) >= writeBackFrom { // this waits for no outcome, so a failure is still there for fdatasync to tell
-		_ = onFile(seg.f, func(fd int) error { return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE) })
+		_ = seg.f.control(func(fd int) error { return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE) })
 	}
 	return nil
 }
@@ -230,7 +254,7 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 		if s.failed != nil {
 			return nil, s.failed
 		}
-		if _, ok := s.index[h.id]; ok && !replace {
+		if _, ok := s.index.get(h.id); ok && !replace {
 			return nil, nil
 		}
 		if free := s.freeLocked(); free < need {
@@ -253,7 +277,6 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 	seg.end += need
 	seg.writing[h.offset] = true
 	s.bytes += need
-	s.since += max(need, int64(h.bytes)) // a scan decodes it
 	s.free -= need
 	return seg, nil
 }
@@ -284,12 +307,12 @@ func (s *Store) enter(h *header, seg *segment) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	seg.dirty = true
-	if _, twice := s.index[h.id]; twice {
+	if _, twice := s.index.get(h.id); twice {
 		s.bytes -= h.room()
 		return false
 	}
-	seg.live += h.room()
-	s.index[h.id] = h.place()
+	seg.blocks++
+	s.changeLocked(entry{h.id, h.place()})
 	s.written.Add(1)
 	return true
 }
@@ -331,17 +354,37 @@ func (s *Store) freeLocked() int64 {
 func (s *Store) forget(id file.BlockID, p place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.index[id] == p {
-		delete(s.index, id)
-		s.bytes -= p.room()
-		s.segments[p.segment].live -= p.room()
+	if now, _ := s.index.get(id); now == p {
+		s.dropLocked(id, p)
 	}
+}
+
+// dropLocked takes a block out of the index, and returns its segment.
+func (s *Store) dropLocked(id file.BlockID, p place) *segment {
+	s.changeLocked(entry{id: id})
+	if s.deletedAt.IsZero() {
+		s.deletedAt = time.Now()
+	}
+	seg := s.segments[p.segment]
+	seg.blocks--
+	s.bytes -= p.room()
+	s.freeAt = time.Time{}
+	return seg
+}
+
+// retireLocked forgets a segment if it is sealed and empty. The caller then removes its file.
+func (s *Store) retireLocked(seg *segment) bool {
+	empty := seg.blocks == 0 && seg != s.active && len(seg.writing) == 0
+	if empty {
+		delete(s.segments, seg.number)
+	}
+	return empty
 }
 
 func (s *Store) find(id file.BlockID) (place, *segment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p, ok := s.index[id]
+	p, ok := s.index.get(id)
 	if !ok {
 		return p, nil
 	}
@@ -355,35 +398,17 @@ func (s *Store) newSegment(last *segment) error {
 	if s.active != last { // it is written under both locks
 		return nil
 	}
-	n := uint32(1)
-	if last != nil {
-		n = last.number + 1
-	}
-	f, err := os.OpenFile(s.segmentPath(n), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
+	n := s.lastSegment + 1
+	f := s.files.segment(n)
+	if _, err := f.acquire(os.O_CREATE | os.O_EXCL); err != nil {
 		return err
 	}
-	if err := fsync.Path(s.cfg.Dir); err != nil {
-		return errors.Join(err, f.Close(), os.Remove(f.Name()))
+	if err := s.syncDir(); err != nil {
+		return errors.Join(err, f.remove())
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.active = &segment{number: n, f: f, writing: map[int64]bool{}}
-	s.segments[n] = s.active
+	s.segments[n], s.unsynced, s.lastSegment = s.active, append(s.unsynced, s.active), n
 	return nil
-}
-
-func (s *Store) segmentPath(n uint32) string {
-	return filepath.Join(s.cfg.Dir, fmt.Sprintf("seg-%08d", n))
-}
-
-func (s *Store) closeFiles() error {
-	s.mu.Lock()
-	segments := slices.Collect(maps.Values(s.segments))
-	s.mu.Unlock()
-	var errs []error
-	for _, seg := range segments {
-		errs = append(errs, seg.f.Close())
-	}
-	return errors.Join(errs...)
 }

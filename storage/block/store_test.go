@@ -125,7 +125,7 @@ func TestBlocksSurviveRestartAndKill(t *testing.T) {
 			want[mustPut(t, s, data)] = data
 		}
 		if round == 1 {
-			if err := s.checkpoint(); err != nil {
+			if err := s.checkpoint(true); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -157,7 +157,7 @@ func TestBlocksThatAreFoundAfterAKillAreSynced(t *testing.T) {
 	s := open(t, Config{Dir: t.TempDir(), SegmentBytes: 8192})
 	defer s.Close()
 	mustPut(t, s, randomBytes(1, 5000))
-	if err := s.checkpoint(); err != nil {
+	if err := s.checkpoint(true); err != nil {
 		t.Fatal(err)
 	}
 	mustPut(t, s, randomBytes(2, 5000))
@@ -288,7 +288,7 @@ func TestDeleteGivesRoomBack(t *testing.T) {
 		ids = append(ids, mustPut(t, s, randomBytes(uint64(i), 500_000)))
 	}
 	kept := mustPut(t, s, []byte("kept"))
-	if err := s.checkpoint(); err != nil {
+	if err := s.checkpoint(true); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Delete(append(ids, s.NewID())); err != nil {
@@ -410,7 +410,7 @@ func TestABlockDeletedAfterTheCheckpointGoesWhenItIsLookedAt(t *testing.T) {
 	s := open(t, Config{Dir: dir})
 	defer s.Close()
 	id := mustPut(t, s, randomBytes(1, 10_000))
-	if err := errors.Join(s.checkpoint(), s.Delete([]file.BlockID{id})); err != nil {
+	if err := errors.Join(s.checkpoint(true), s.Delete([]file.BlockID{id})); err != nil {
 		t.Fatal(err)
 	}
 	crashed := open(t, Config{Dir: clone(t, dir)})

@@ -8,9 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/srv/dc"
+	"missingos/srv/dc/chans"
 	"missingos/srv/dc/file"
 )
 
@@ -18,18 +17,12 @@ import (
 func (s *Store) Delete(ids []file.BlockID) error {
 	for _, id := range ids {
 		s.mu.Lock()
-		p, ok := s.index[id]
-		seg := s.segments[p.segment]
+		p, ok := s.index.get(id)
+		var seg *segment
 		if ok {
-			delete(s.index, id)
-			s.bytes -= p.room()
-			seg.live -= p.room()
-			s.freeAt = time.Time{}
+			seg = s.dropLocked(id, p)
 		}
-		empty := ok && seg.live == 0 && seg != s.active && len(seg.writing) == 0
-		if empty {
-			delete(s.segments, seg.number)
-		}
+		empty := ok && s.retireLocked(seg)
 		s.mu.Unlock()
 		if !ok {
 			continue
@@ -41,27 +34,21 @@ func (s *Store) Delete(ids []file.BlockID) error {
 	return nil
 }
 
-// erase gives a record's room back to the disk.
+// erase gives a record's room back to the disk, except for its first page, which goes later as part of a [gap].
 func (s *Store) erase(seg *segment, p place, whole bool) error {
 	if whole {
-		return errors.Join(os.Remove(seg.f.Name()), seg.f.Close())
+		return seg.f.remove()
 	}
 	var dead [4]byte
 	putMagic(dead[:], magicDead)
-	if _, err := seg.f.WriteAt(dead[:], p.offset()); errors.Is(err, os.ErrClosed) {
+	_, err := seg.f.WriteAt(dead[:], p.offset())
+	if err == nil && p.room() > align {
+		err = seg.f.punch(p.offset()+align, p.room()-align)
+	}
+	if errors.Is(err, os.ErrClosed) {
 		return nil // another deletion emptied the segment
-	} else if err != nil {
-		return err
 	}
-	if room := p.room() - align; room > 0 {
-		err := onFile(seg.f, func(fd int) error {
-			return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, p.offset()+align, room)
-		})
-		if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
-			return fmt.Errorf("punch hole: %w", err)
-		}
-	}
-	return nil
+	return err
 }
 
 // onFile runs do on the descriptor of f; os.ErrClosed if it is closed.
@@ -72,7 +59,7 @@ func onFile(f *os.File, do func(fd int) error) error {
 	}
 	var result error
 	if err := c.Control(func(fd uintptr) { result = do(int(fd)) }); err != nil {
-		return err
+		return os.ErrClosed // its only error, but not by that name
 	}
 	return result
 }
@@ -87,19 +74,26 @@ func (s *Store) Sync() error {
 	}
 	upTo := s.written.Load()
 	s.mu.Lock()
-	var dirty []*segment
-	for _, seg := range s.segments {
+	var dirty, sealed []*segment
+	for _, seg := range s.unsynced {
 		if seg.dirty {
 			seg.dirty = false
 			dirty = append(dirty, seg)
 		}
+		if seg != s.active && len(seg.writing) == 0 {
+			sealed = append(sealed, seg)
+		}
 	}
+	s.unsynced = slices.DeleteFunc(s.unsynced, func(seg *segment) bool { return slices.Contains(sealed, seg) })
 	s.mu.Unlock()
 	for _, seg := range dirty {
-		err := onFile(seg.f, s.cfg.fdatasync)
+		err := seg.f.control(s.cfg.fdatasync)
 		if err != nil && !errors.Is(err, os.ErrClosed) { // closed: the segment was emptied and removed meanwhile
 			return s.fail(fmt.Errorf("fdatasync of %s: %w", seg.f.Name(), err))
 		}
+	}
+	for _, seg := range sealed {
+		seg.f.release()
 	}
 	s.synced = upTo
 	return s.failure()
@@ -152,19 +146,26 @@ func (s *Store) lastStats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free := max(0, s.freeLocked())
-	return Stats{Blocks: len(s.index), Bytes: s.bytes, Free: free, Total: free + s.bytes}
+	return Stats{Blocks: s.index.count, Bytes: s.bytes, Free: free, Total: free + s.bytes}
 }
 
 // Blocks lists all blocks by id, as they are now.
 func (s *Store) Blocks() []file.BlockID {
+	x := s.snapshot()
+	return mergeIDs(x.count, x.first())
+}
+
+// BlocksAfter lists the first blocks whose ids follow after. Reads wait meanwhile, so limit should be a page.
+func (s *Store) BlocksAfter(after file.BlockID, limit int) []file.BlockID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	ids := make([]file.BlockID, 0, len(s.index))
-	for id := range s.index {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, file.BlockID.Compare)
-	return ids
+	return mergeIDs(min(limit, s.index.count), s.index.after(after))
+}
+
+func (s *Store) snapshot() *index {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.index.snapshot()
 }
 
 // Info tells for which inode a block was written here, and when by this node's clock; ok is false if it is not here or not readable.
@@ -180,8 +181,8 @@ func (s *Store) Info(id file.BlockID) (ino file.Ino, put time.Time, ok bool) {
 	return file.Ino(h.ino), time.UnixMilli(h.stampMS), true
 }
 
-func (s *Store) background(ctx context.Context) {
-	defer close(s.done)
+// background syncs, and leaves checkpoints to another goroutine, since one can take seconds.
+func (s *Store) background(ctx context.Context, checkpoints chan struct{}) {
 	tick := time.NewTicker(syncEvery)
 	defer tick.Stop()
 	for {
@@ -193,13 +194,8 @@ func (s *Store) background(ctx context.Context) {
 		if s.Sync() != nil {
 			return
 		}
-		s.mu.Lock()
-		due := s.since >= checkpointEvery
-		s.mu.Unlock()
-		if due {
-			if err := s.checkpoint(); err != nil {
-				s.cfg.Log.Warn("cannot write the block checkpoint", "dir", s.cfg.Dir, "err", err)
-			}
+		if due, _ := s.checkpointDue(); due {
+			chans.Wake(checkpoints)
 		}
 	}
 }

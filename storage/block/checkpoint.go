@@ -1,0 +1,224 @@
+package block
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/retry"
+)
+
+const (
+	// A checkpoint is due after so many bytes, which bounds the scan after a crash, and so long after a deletion.
+	checkpointEvery = 256 * dc.MiB
+	deletionsWait   = 10 * time.Second
+	checkpointRetry = time.Minute
+
+	// INDEX is rewritten when there has been one change for so many blocks, which bounds the journal.
+	blocksPerChange = 8
+	leastChanges    = 4096
+	// It is also rewritten after so many times its size in new blocks, which bounds a scan without the journal.
+	dataPerIndex = 400
+)
+
+// A backlog measures the changes that a file lacks.
+type backlog struct {
+	changes int
+	bytes   int64 // that a scan reads or decodes
+}
+
+func (b *backlog) add(e entry) {
+	b.changes++
+	if e.place != (place{}) {
+		b.bytes += max(e.room(), int64(e.bytes))
+	}
+}
+
+func (b *backlog) subtract(c backlog) {
+	b.changes -= c.changes
+	b.bytes -= c.bytes
+}
+
+// changeLocked changes the index, and remembers that for the next checkpoint.
+func (s *Store) changeLocked(e entry) {
+	s.index.apply(e)
+	s.changes = append(s.changes, e)
+	s.sinceJournal.add(e)
+	s.sinceIndex.add(e)
+}
+
+// checkpointDue also tells whether the checkpoint should rewrite INDEX.
+func (s *Store) checkpointDue() (due, rewrite bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rewrite = s.badIndex || s.sinceIndex.changes >= max(leastChanges, s.index.count/blocksPerChange) ||
+		s.sinceIndex.bytes >= max(checkpointEvery, dataPerIndex*entryBytes*int64(s.index.count))
+	deletions := !s.deletedAt.IsZero() && time.Since(s.deletedAt) >= deletionsWait
+	return rewrite || deletions || s.sinceJournal.bytes >= checkpointEvery, rewrite
+}
+
+// keepIndex writes the checkpoints that are due, and frees space between them.
+func (s *Store) keepIndex(ctx context.Context, wake <-chan struct{}) {
+	for ctx.Err() == nil {
+		if due, rewrite := s.checkpointDue(); due {
+			if err := s.checkpoint(rewrite); err != nil {
+				s.cfg.Log.Warn("cannot write the block checkpoint", "dir", s.cfg.Dir, "err", err)
+				retry.Sleep(ctx, checkpointRetry)
+			}
+		}
+		if s.freeGaps() {
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-wake:
+		}
+	}
+}
+
+// A cut is the state of a store at one moment, as far as a checkpoint needs it.
+type cut struct {
+	ends                     segmentEnds
+	changes                  []entry
+	sinceJournal, sinceIndex backlog
+	index                    *index     // only to rewrite INDEX
+	emptied                  []*segment // whose last block went before they were sealed
+}
+
+func (s *Store) takeCut(rewrite bool) cut {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := cut{
+		ends: make(segmentEnds, len(s.segments)), changes: s.changes,
+		sinceJournal: s.sinceJournal, sinceIndex: s.sinceIndex,
+	}
+	for n, seg := range s.segments {
+		if s.retireLocked(seg) {
+			c.emptied = append(c.emptied, seg)
+			continue
+		}
+		end := seg.end
+		for at := range seg.writing {
+			end = min(end, at)
+		}
+		c.ends[n] = end
+	}
+	if rewrite {
+		c.index = s.index.snapshot()
+	}
+	return c
+}
+
+// checkpoint stores the index as of now, so that the next Open scans only what comes after. It syncs the records first.
+// It adds to the journal even before a rewrite, which may take long or find no space.
+func (s *Store) checkpoint(rewrite bool) error {
+	s.checkpointMu.Lock()
+	defer s.checkpointMu.Unlock()
+	c := s.takeCut(rewrite)
+	err := s.Sync()
+	if err != nil {
+		return err
+	}
+	for _, seg := range c.emptied {
+		err = errors.Join(err, seg.f.remove())
+	}
+	if err = errors.Join(err, s.journalCut(c)); err != nil || !rewrite {
+		return err
+	}
+	if err := s.writeIndex(c); err != nil {
+		return err
+	}
+	s.unfreed = unfreed{index: c.index, ends: c.ends}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sinceIndex.subtract(c.sinceIndex)
+	s.badIndex = false
+	return nil
+}
+
+func (s *Store) journalCut(c cut) error {
+	if len(c.changes) == 0 {
+		return nil
+	}
+	moved := segmentEnds{}
+	for n, end := range c.ends {
+		if end != s.storedEnds[n] {
+			moved[n] = end
+		}
+	}
+	if err := s.appendJournal(moved, c.changes); err != nil {
+		return err
+	}
+	s.storedEnds = c.ends
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.changes = append([]entry(nil), s.changes[len(c.changes):]...)
+	s.sinceJournal.subtract(c.sinceJournal)
+	s.deletedAt = time.Time{}
+	if slices.ContainsFunc(s.changes, func(e entry) bool { return e.place == place{} }) {
+		s.deletedAt = time.Now()
+	}
+	return nil
+}
+
+// writeIndex durably replaces INDEX, and empties the journal.
+func (s *Store) writeIndex(c cut) error {
+	const tmp = checkpointName + ".tmp"
+	dir := s.files.dir
+	f, err := dir.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	// Each piece is synced, so that the disk never has much of it queued ahead of a read.
+	sum, err := encodeIndex(s.salt, c.index, c.ends, func(b []byte) error {
+		_, err := f.Write(b)
+		return errors.Join(err, s.cfg.fsync(f))
+	})
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = dir.Rename(tmp, checkpointName)
+	}
+	if err != nil {
+		return errors.Join(err, dir.Remove(tmp))
+	}
+	s.journal, s.storedEnds = emptyJournal(s.salt, sum), c.ends
+	if err := s.syncDir(); err != nil {
+		return err
+	}
+	_ = dir.Remove(journalName) // one that stays does not fit the new INDEX
+	return nil
+}
+
+func (s *Store) syncDir() error {
+	f, err := s.files.dir.Open(".")
+	if err != nil {
+		return err
+	}
+	return errors.Join(s.cfg.fsync(f), f.Close())
+}
+
+// loadCheckpoint fills the index from INDEX and the journal, and notes how far they have taken each segment in.
+func (s *Store) loadCheckpoint() {
+	var found indexFile
+	f, err := s.files.dir.Open(checkpointName)
+	if err == nil {
+		defer f.Close()
+		found, err = decodeIndex(s.salt, f)
+	}
+	damaged := err != nil && !errors.Is(err, os.ErrNotExist)
+	if damaged {
+		s.cfg.Log.Warn("block checkpoint is unusable: scanning everything", "dir", s.cfg.Dir, "err", err)
+	}
+	if err != nil {
+		found = indexFile{index: &index{}, ends: segmentEnds{}}
+	}
+	s.index, s.storedEnds, s.badIndex = found.index, found.ends, damaged || found.unsorted
+	s.journal = emptyJournal(s.salt, found.sum)
+	s.replayJournal(s.storedEnds)
+	// Close leaves the gaps of its INDEX to the next opening. The sync is for a daemon that died after the rename.
+	if s.journal.offset == 0 && !s.badIndex && len(found.ends) > 0 && s.syncDir() == nil {
+		s.unfreed = unfreed{index: s.index.snapshot(), ends: found.ends}
+	}
+}
