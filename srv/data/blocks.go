@@ -36,6 +36,8 @@ type blockStore interface {
 	Size(file.BlockID) (int, bool)
 	Info(file.BlockID) (file.Ino, time.Time, bool)
 	Blocks() []file.BlockID
+	BlocksAfter(after file.BlockID, limit int) []file.BlockID
+	Scrub(ctx context.Context, period time.Duration, bad func(file.BlockID) error) error
 	Delete([]file.BlockID) error
 	Stats() block.Stats
 }

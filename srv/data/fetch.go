@@ -180,13 +180,8 @@ func (b *Blocks) List(_ context.Context, q *dcpb.BlockListRequest) (*dcpb.BlockL
 			return nil, err
 		}
 	}
-	all := b.store.Blocks()
-	i, found := slices.BinarySearchFunc(all, after, file.BlockID.Compare)
-	if found {
-		i++
-	}
 	out := &dcpb.BlockListReply{}
-	for _, id := range all[i:min(len(all), i+min(int(q.Limit), dc.MaxScanPage))] {
+	for _, id := range b.store.BlocksAfter(after, int(min(q.Limit, dc.MaxScanPage))) {
 		age := int64(-1)
 		if _, put, ok := b.store.Info(id); ok {
 			age = time.Since(put).Milliseconds()
