@@ -62,6 +62,7 @@ type creation struct {
 
 	started, checkpointTime time.Time
 	checkpointBytes         int64
+	checkpointSize          int64 // of the last checkpoint itself
 }
 
 // Create stores a backup and returns its manifest. It builds on the newest backup, or on what a run that failed has
@@ -292,6 +293,9 @@ func (c *creation) account(ctx context.Context, bytes int) error {
 }
 
 func (c *creation) checkpointDue() bool {
+	if c.up.written-c.checkpointBytes < checkpointCost*(c.checkpointSize-c.sizes.smallCheckpointBytes) {
+		return false
+	}
 	delay := min(max(c.checkpointTime.Sub(c.started)/checkpointShare, minCheckpointDelay), maxCheckpointDelay)
 	bytes := min(max(c.checkpointBytes/checkpointShare, minCheckpointBytes), maxCheckpointBytes)
 	return c.up.written-c.checkpointBytes >= bytes || time.Since(c.checkpointTime) >= delay
@@ -299,7 +303,7 @@ func (c *creation) checkpointDue() bool {
 
 // saveCheckpoint stores m, all of whose objects must have been handed to the uploader.
 func (c *creation) saveCheckpoint(ctx context.Context) error {
-	text, err := encodeDocument(c.m)
+	text, err := c.encode(c.m)
 	if err != nil {
 		return err
 	}
@@ -309,7 +313,7 @@ func (c *creation) saveCheckpoint(ctx context.Context) error {
 		}
 		return c.repo.store.Put(ctx, checkpointName, text)
 	})
-	c.checkpointTime, c.checkpointBytes = time.Now(), c.up.written
+	c.checkpointTime, c.checkpointBytes, c.checkpointSize = time.Now(), c.up.written, int64(len(text))
 	return context.Cause(ctx)
 }
 

@@ -19,6 +19,7 @@ type blockPlan struct {
 	packs    map[string]bool // whose blocks are reused
 	sparse   map[string]Pack // whose blocks are stored again, unless the cluster has lost them
 	newBytes int64
+	allBytes int64
 }
 
 // planBlocks keeps the packs of which the cut needs at least half. The blocks of the others are stored again, so that
@@ -37,6 +38,7 @@ func (c *creation) planBlocks(ctx context.Context) (blockPlan, error) {
 		needed[b.stored.pack] += int64(b.Size)
 		return nil
 	})
+	plan.allBytes = plan.newBytes
 	c.m.Packs = slices.DeleteFunc(c.m.Packs, func(p Pack) bool {
 		if 2*needed[p.Name] < p.Bytes {
 			plan.sparse[p.Name] = p
@@ -112,21 +114,23 @@ type blockBatch struct {
 // A blockWriter stores the new blocks in packs, and a layer of the index.
 type blockWriter struct {
 	*creation
-	plan      blockPlan
-	below     []Layer
-	index     *layerWriter
-	hasher    *hasher
-	summary   *summary
-	packs     objectWriter
-	packBytes map[string]int64 // of the blocks in each new pack
-	listed    int              // new packs that the manifest has
+	plan       blockPlan
+	below      []Layer
+	index      *layerWriter
+	hasher     *hasher
+	summary    *summary
+	packs      objectWriter
+	packBytes  map[string]int64 // of the blocks in each new pack
+	listed     int              // new packs that the manifest has
+	keptSparse map[string]bool  // sparse packs that it has again
 }
 
 func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 	w := &blockWriter{
 		creation: c, plan: plan, below: c.m.BlockIndex.Layers, index: newLayerWriter(c.up, nil),
 		hasher: newHasher(c.repo.indexKey()), summary: newSummary(),
-		packs: objectWriter{up: c.up}, packBytes: map[string]int64{},
+		packs:     objectWriter{up: c.up, fullBytes: c.sizes.packBytes(plan.allBytes)},
+		packBytes: map[string]int64{}, keptSparse: map[string]bool{},
 	}
 	var skipped uint64
 	produce := func(ctx context.Context, emit func(*blockBatch) error) (err error) {
@@ -138,7 +142,7 @@ func (c *creation) storeBlocks(ctx context.Context, plan blockPlan) error {
 			if b.stored.pack == "" {
 				batch.newBytes += b.Size
 			}
-			if batch.blocks = append(batch.blocks, b); batch.newBytes >= blockFrameBytes ||
+			if batch.blocks = append(batch.blocks, b); batch.newBytes >= c.sizes.frameBytes ||
 				len(batch.blocks) == maxBatchBlocks {
 				err, batch = emit(batch), new(blockBatch)
 			}
@@ -205,8 +209,8 @@ func (w *blockWriter) add(ctx context.Context, batch *blockBatch) error {
 	for _, b := range batch.blocks {
 		if pack, ok := w.plan.sparse[b.superseded.pack]; ok && b.missing {
 			b.stored, b.skipped, b.missing = b.superseded, b.skipped-1, false
-			if !slices.Contains(w.m.Packs, pack) {
-				w.m.Packs = append(w.m.Packs, pack)
+			if !w.keptSparse[pack.Name] {
+				w.m.Packs, w.keptSparse[pack.Name] = append(w.m.Packs, pack), true
 			}
 		}
 		if w.index.edit(ctx, opSkip, b.skipped); b.missing {

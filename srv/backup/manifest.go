@@ -25,10 +25,9 @@ const (
 )
 
 const (
-	format           = 1
-	documentMagic    = "missingos-backup"
-	maxDocumentBytes = dc.GiB
-	idTimeLayout     = "20060102T150405Z"
+	format        = 1
+	documentMagic = "missingos-backup"
+	idTimeLayout  = "20060102T150405Z"
 )
 
 var (
@@ -178,11 +177,7 @@ func encodeDocument(d document) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	text := fmt.Appendf(nil, "%s %s %d\n%s\n%s", documentMagic, d.kind(), format, body, documentSum(d, body))
-	if len(text) > maxDocumentBytes { // it could not be read back
-		return nil, dc.Errorf(dc.TooLarge, "backup", "", "the %s exceeds the format's limit of 1 GiB", d.kind())
-	}
-	return text, nil
+	return fmt.Appendf(nil, "%s %s %d\n%s\n%s", documentMagic, d.kind(), format, body, documentSum(d, body)), nil
 }
 
 // documentSum returns the last line of a document in this format.

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -74,10 +75,11 @@ func (u *uploader) wait(ctx context.Context) error {
 
 // An objectWriter appends frames to a series of objects.
 type objectWriter struct {
-	up      *uploader
-	name    string // of the object in data
-	data    []byte
-	objects []Object // handed to the uploader
+	up        *uploader
+	fullBytes int    // replaces objectBytes, unless it is 0
+	name      string // of the object in data
+	data      []byte
+	objects   []Object // handed to the uploader
 }
 
 // add returns the object and the offset at which the frame is stored.
@@ -86,26 +88,31 @@ func (w *objectWriter) add(ctx context.Context, f frame) (name string, offset in
 		w.up.named++
 		w.name = fmt.Sprintf("%s%x-%08x", objectPrefix, w.up.run, w.up.named)
 	}
+	full := cmp.Or(w.fullBytes, objectBytes)
 	if need := len(w.data) + frameHeaderBytes + len(f.payload); need > cap(w.data) && need > dc.MiB {
-		w.data = append(w.up.buffer(), w.data...)
+		w.data = append(w.up.buffer(full+lastFrameBytes), w.data...)
 	}
 	name, offset = w.name, int64(len(w.data))
-	if w.data = appendFrame(w.data, name, f); len(w.data) >= objectBytes {
+	if w.data = appendFrame(w.data, name, f); len(w.data) >= full {
 		w.flush(ctx)
 	}
 	return name, offset
 }
 
-// largeBufferBytes is enough for any object that ends with a frame of blocks.
-const largeBufferBytes = objectBytes + blockFrameBytes + dc.MaxBlockBytes + 256*dc.KiB
+const (
+	lastFrameBytes   = blockFrameBytes + dc.MaxBlockBytes + 256*dc.KiB // enough for any frame of blocks
+	largeBufferBytes = objectBytes + lastFrameBytes                    // a smaller buffer is not used again
+)
 
-func (u *uploader) buffer() []byte {
+func (u *uploader) buffer(size int) []byte {
 	select {
 	case b := <-u.spare:
-		return b
+		if cap(b) >= size {
+			return b
+		}
 	default:
-		return make([]byte, 0, largeBufferBytes)
 	}
+	return make([]byte, 0, size)
 }
 
 // flush ends the current object.

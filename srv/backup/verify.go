@@ -45,8 +45,18 @@ type verification struct {
 
 type checkedObject struct {
 	Object
-	frames []frameLocation
+	frames []uint32 // their offsets, which have 32 bits in the index too
 	err    error
+}
+
+// hasFrame tells whether a frame of an intact object begins and ends there.
+func (o *checkedObject) hasFrame(at frameLocation) bool {
+	i, found := slices.BinarySearch(o.frames, uint32(at.offset))
+	end := o.Size
+	if i+1 < len(o.frames) {
+		end = int64(o.frames[i+1])
+	}
+	return found && at.offset+int64(at.length) == end
 }
 
 // Verify reads every object, and checks that every backup is complete. Damage is in the report. The error is for a
@@ -194,7 +204,7 @@ func (v *verification) checkObject(ctx context.Context, o *checkedObject) error 
 		} else if err != nil {
 			return err
 		}
-		o.frames = append(o.frames, frameLocation{o.Name, offset, int(frames.offset - offset)})
+		o.frames = append(o.frames, uint32(offset))
 		if v.report.Content || f.flags&flagAge == 0 {
 			if _, err := b.decode(f, v.identities); err != nil {
 				return v.damaged(o.Name, err)
@@ -284,13 +294,13 @@ func (v *verification) checkInserted(ctx context.Context, l Layer, key []byte) e
 
 // checkIndex checks that each block is in a frame of one of the manifest's packs.
 func (v *verification) checkIndex(ctx context.Context, m *Manifest) error {
-	packs := map[string][]frameLocation{}
+	packs := map[string]*checkedObject{}
 	for _, p := range m.Packs {
-		packs[p.Name] = v.objects[p.Name].frames
+		packs[p.Name] = v.objects[p.Name]
 	}
 	var last frameLocation
 	return v.scanIndex(ctx, m.BlockIndex, func(l location) error {
-		if l.frameLocation != last && !slices.Contains(packs[l.pack], l.frameLocation) {
+		if l.frameLocation != last && (packs[l.pack] == nil || !packs[l.pack].hasFrame(l.frameLocation)) {
 			return dc.Errorf(dc.Corrupt, "", v.path(manifestPrefix+m.ID), "is damaged: no pack has block %s", l.id)
 		}
 		last = l.frameLocation

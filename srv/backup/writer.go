@@ -48,12 +48,13 @@ type Writer struct {
 	cfg        WriterConfig
 	recipients []age.Recipient
 	lock       store.Lock
+	sizes      sizes
 }
 
 // OpenWriter locks the repository in a store, and creates it if the store is empty. If the store holds anything else,
 // or backups of another cluster or for other recipients, it is refused before anything is written.
 func OpenWriter(ctx context.Context, s store.Store, cfg WriterConfig) (_ *Writer, err error) {
-	w := &Writer{cfg: cfg}
+	w := &Writer{cfg: cfg, sizes: defaultSizes}
 	if w.cfg.Recipients, w.recipients, err = parseRecipients(cfg.Recipients); err != nil {
 		return nil, err
 	}
@@ -130,11 +131,20 @@ func waitForLock(ctx context.Context, s store.Store, wait time.Duration) (store.
 }
 
 func (w *Writer) put(ctx context.Context, name string, d document) error {
-	text, err := encodeDocument(d)
+	text, err := w.encode(d)
 	if err != nil {
 		return err
 	}
 	return w.repo.store.Put(ctx, name, text)
+}
+
+// encode refuses a document that could not be read back.
+func (w *Writer) encode(d document) ([]byte, error) {
+	text, err := encodeDocument(d)
+	if int64(len(text)) > w.sizes.documentBytes {
+		return nil, dc.Errorf(dc.TooLarge, "backup", "", "the %s exceeds the format's limit of 4 GiB", d.kind())
+	}
+	return text, err
 }
 
 func (w *Writer) putCatalog(ctx context.Context, ids []string) error {
