@@ -38,6 +38,7 @@ func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header,
 	var share data.Share
 	if data.Borrows(c) || c.GetRepair() != nil {
 		c.Format_013 = s.cfg.Formats.Check(dc.Format013) == nil
+		c.Format_014 = s.cfg.Formats.Check(dc.Format014) == nil
 		err := r.Local(func(rd storage.Reader) error {
 			if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
 				s.chooseSlot(rd, r.Group(), share, c.GetMake())

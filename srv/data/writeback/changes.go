@@ -27,6 +27,8 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 			return true, err
 		}
 		e.change.Caller, e.change.Discard = caller(ctx), data.DiscardCommand(file.DiscardOf(ctx))
+		// The leader must repeat this node's decision, even if it learns later that the gate is open.
+		e.change.Format_014 = c.cfg.Formats.Check(dc.Format014) == nil
 		for range maxAcquires {
 			answered, err := c.apply(ctx, e)
 			if k := c.keeper.Load(); k != nil && answered && err == nil {

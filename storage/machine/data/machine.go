@@ -126,6 +126,7 @@ type operation struct {
 	tx      storage.Tx
 	version uint32
 	new013  bool // DataCommand.Format_013
+	new014  bool // DataCommand.Format_014; each change of a batch has its own
 	who     *command.DataCaller
 	now     int64
 	usage   *command.DataUsage
@@ -163,7 +164,7 @@ func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
 }
 
 func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
-	o.discard, o.trashSeq = c.Discard, c.TrashSeq
+	o.discard, o.trashSeq, o.new014 = c.Discard, c.TrashSeq, c.Format_014
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Make:
 		return o.makeFile(op.Make)

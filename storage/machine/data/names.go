@@ -124,9 +124,7 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	switch c.Mode & file.TypeMask {
 	case file.Regular, file.Fifo, file.Socket:
 	case file.Dir:
-		if dir.Nlink >= file.MaxLinks {
-			return dc.Errorf(dc.TooManyLinks, op, string(c.Name), "the directory has %d subdirectories, the limit", dir.Nlink-dirLinks)
-		}
+		return o.mayAddSubdirectory(op, dir, c.Name)
 	case file.Symlink:
 		if len(c.Target) == 0 || len(c.Target) >= dc.MaxPathBytes {
 			return dc.Errorf(dc.NameTooLong, op, string(c.Name), "a target of %d bytes, allowed are 1 to %d", len(c.Target), dc.MaxPathBytes-1)

@@ -131,8 +131,8 @@ func (o *operation) mayMove(op string, m *move, exchange bool) error {
 }
 
 func (o *operation) mayGrow(op string, m *move) error {
-	if isDir(m.in) && m.dir != m.newDir && m.newDir.Nlink >= file.MaxLinks {
-		return dc.Errorf(dc.TooManyLinks, op, string(m.newName), "the directory has %d subdirectories, the limit", m.newDir.Nlink-dirLinks)
+	if isDir(m.in) && m.dir != m.newDir {
+		return o.mayAddSubdirectory(op, m.newDir, m.newName)
 	}
 	return nil
 }
