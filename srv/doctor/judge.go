@@ -76,7 +76,7 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		}
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
-	return slices.Concat(findings, judgeContainment(nodes), judgeIndexing(nodes), judgeWeb(nodes))
+	return slices.Concat(findings, judgeLimits(nodes), judgeContainment(nodes), judgeIndexing(nodes), judgeWeb(nodes))
 }
 
 // judgeWeb has a finding only if a web listener undercuts mode enforce.

@@ -33,7 +33,7 @@ func Machine(dir string) *doctorpb.Facts {
 	if err := fusecheck.Timeout(); err != nil {
 		facts.FuseTimeout = err.Error()
 	}
-	facts.Indexed = isIndexed()
+	facts.Indexed, facts.Limits = isIndexed(), measureLimits()
 	state, err := unix.Adjtimex(&unix.Timex{})
 	facts.ClockSynchronized = err == nil && state != unix.TIME_ERROR
 	return facts

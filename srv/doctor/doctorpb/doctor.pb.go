@@ -185,6 +185,7 @@ type Facts struct {
 	FuseTimeout        string                 `protobuf:"bytes,16,opt,name=fuse_timeout,json=fuseTimeout,proto3" json:"fuse_timeout,omitempty"`                // the kernel limits how long a request may wait: "fault; advice"
 	Indexed            bool                   `protobuf:"varint,17,opt,name=indexed,proto3" json:"indexed,omitempty"`                                          // updatedb is installed, and would walk the mount
 	WebWithoutLogin    bool                   `protobuf:"varint,18,opt,name=web_without_login,json=webWithoutLogin,proto3" json:"web_without_login,omitempty"` // the mode is enforce, and the web listener serves callers who have not signed in
+	Limits             []*Limit               `protobuf:"bytes,19,rep,name=limits,proto3" json:"limits,omitempty"`                                             // since 0.14
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -345,6 +346,74 @@ func (x *Facts) GetWebWithoutLogin() bool {
 	return false
 }
 
+func (x *Facts) GetLimits() []*Limit {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// Limit is one of the kernel's limits, with its present use.
+type Limit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // of a sysctl, or of the setting in a systemd unit
+	Used          uint64                 `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
+	Max           uint64                 `protobuf:"varint,3,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Limit) Reset() {
+	*x = Limit{}
+	mi := &file_doctor_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Limit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Limit) ProtoMessage() {}
+
+func (x *Limit) ProtoReflect() protoreflect.Message {
+	mi := &file_doctor_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Limit.ProtoReflect.Descriptor instead.
+func (*Limit) Descriptor() ([]byte, []int) {
+	return file_doctor_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Limit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Limit) GetUsed() uint64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *Limit) GetMax() uint64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
 type Disk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
@@ -362,7 +431,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_doctor_proto_msgTypes[4]
+	mi := &file_doctor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +443,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[4]
+	mi := &file_doctor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +456,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{4}
+	return file_doctor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Disk) GetDir() string {
@@ -464,7 +533,7 @@ type Unreachable struct {
 
 func (x *Unreachable) Reset() {
 	*x = Unreachable{}
-	mi := &file_doctor_proto_msgTypes[5]
+	mi := &file_doctor_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -476,7 +545,7 @@ func (x *Unreachable) String() string {
 func (*Unreachable) ProtoMessage() {}
 
 func (x *Unreachable) ProtoReflect() protoreflect.Message {
-	mi := &file_doctor_proto_msgTypes[5]
+	mi := &file_doctor_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -489,7 +558,7 @@ func (x *Unreachable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unreachable.ProtoReflect.Descriptor instead.
 func (*Unreachable) Descriptor() ([]byte, []int) {
-	return file_doctor_proto_rawDescGZIP(), []int{5}
+	return file_doctor_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Unreachable) GetNode() string {
@@ -524,7 +593,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\"!\n" +
 	"\vAlertsReply\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"\xfa\x04\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xa7\x05\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -545,7 +614,12 @@ const file_doctor_proto_rawDesc = "" +
 	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\x12!\n" +
 	"\ffuse_timeout\x18\x10 \x01(\tR\vfuseTimeout\x12\x18\n" +
 	"\aindexed\x18\x11 \x01(\bR\aindexed\x12*\n" +
-	"\x11web_without_login\x18\x12 \x01(\bR\x0fwebWithoutLogin\"\x9a\x02\n" +
+	"\x11web_without_login\x18\x12 \x01(\bR\x0fwebWithoutLogin\x12+\n" +
+	"\x06limits\x18\x13 \x03(\v2\x13.dc.doctor.v1.LimitR\x06limits\"A\n" +
+	"\x05Limit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x10\n" +
+	"\x03max\x18\x03 \x01(\x04R\x03max\"\x9a\x02\n" +
 	"\x04Disk\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x1b\n" +
 	"\tin_memory\x18\x02 \x01(\bR\binMemory\x12\x1d\n" +
@@ -581,32 +655,34 @@ func file_doctor_proto_rawDescGZIP() []byte {
 	return file_doctor_proto_rawDescData
 }
 
-var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_doctor_proto_goTypes = []any{
 	(*ExamineRequest)(nil), // 0: dc.doctor.v1.ExamineRequest
 	(*AlertsRequest)(nil),  // 1: dc.doctor.v1.AlertsRequest
 	(*AlertsReply)(nil),    // 2: dc.doctor.v1.AlertsReply
 	(*Facts)(nil),          // 3: dc.doctor.v1.Facts
-	(*Disk)(nil),           // 4: dc.doctor.v1.Disk
-	(*Unreachable)(nil),    // 5: dc.doctor.v1.Unreachable
-	(*dcpb.Header)(nil),    // 6: dc.v1.Header
+	(*Limit)(nil),          // 4: dc.doctor.v1.Limit
+	(*Disk)(nil),           // 5: dc.doctor.v1.Disk
+	(*Unreachable)(nil),    // 6: dc.doctor.v1.Unreachable
+	(*dcpb.Header)(nil),    // 7: dc.v1.Header
 }
 var file_doctor_proto_depIdxs = []int32{
-	6, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
-	6, // 1: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
-	4, // 2: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
-	5, // 3: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
-	0, // 4: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
-	1, // 5: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
-	0, // 6: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
-	3, // 7: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
-	2, // 8: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
-	3, // 9: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	7, // 0: dc.doctor.v1.ExamineRequest.header:type_name -> dc.v1.Header
+	7, // 1: dc.doctor.v1.AlertsRequest.header:type_name -> dc.v1.Header
+	5, // 2: dc.doctor.v1.Facts.disk:type_name -> dc.doctor.v1.Disk
+	6, // 3: dc.doctor.v1.Facts.unreachable:type_name -> dc.doctor.v1.Unreachable
+	4, // 4: dc.doctor.v1.Facts.limits:type_name -> dc.doctor.v1.Limit
+	0, // 5: dc.doctor.v1.Doctor.ExamineAll:input_type -> dc.doctor.v1.ExamineRequest
+	1, // 6: dc.doctor.v1.Doctor.Alerts:input_type -> dc.doctor.v1.AlertsRequest
+	0, // 7: dc.doctor.v1.Node.Examine:input_type -> dc.doctor.v1.ExamineRequest
+	3, // 8: dc.doctor.v1.Doctor.ExamineAll:output_type -> dc.doctor.v1.Facts
+	2, // 9: dc.doctor.v1.Doctor.Alerts:output_type -> dc.doctor.v1.AlertsReply
+	3, // 10: dc.doctor.v1.Node.Examine:output_type -> dc.doctor.v1.Facts
+	8, // [8:11] is the sub-list for method output_type
+	5, // [5:8] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_doctor_proto_init() }
@@ -620,7 +696,7 @@ func file_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_doctor_proto_rawDesc), len(file_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
