@@ -106,12 +106,13 @@ type listedBackup struct {
 	WrittenBytes int64     `json:"written_bytes"`
 	Problem      string    `json:"problem,omitempty"`
 
-	MissingBlocks int64 `json:"missing_blocks,omitzero"`
+	MissingBlocks int64  `json:"missing_blocks,omitzero"`
+	Path          string `json:"path,omitzero"` // of a backup of one tree
 }
 
 func describeBackup(m *backup.Manifest, encrypted bool) listedBackup {
 	return listedBackup{
-		m.ID, m.Time, m.Cluster, encrypted, m.Bytes(), m.StoredBytes(), m.WrittenBytes, "", m.MissingBlocks,
+		m.ID, m.Time, m.Cluster, encrypted, m.Bytes(), m.StoredBytes(), m.WrittenBytes, "", m.MissingBlocks, m.Path,
 	}
 }
 
@@ -149,6 +150,12 @@ func runBackupList(ctx context.Context, env *Env, _ any, args []string) error {
 		})
 		return nil
 	})
+	if repo.Path() != "" {
+		t.columns = append(t.columns, "path")
+		for i := range t.rows {
+			t.rows[i] = append(t.rows[i], repo.Path())
+		}
+	}
 	if err == nil && !env.JSON {
 		err = t.print(env.Stdout, false)
 	}

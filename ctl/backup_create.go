@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +39,7 @@ const (
 type createOptions struct {
 	pruneOptions
 	recipients []string
+	path       string // empty for the whole cluster
 	rate       int64
 	full       bool
 	startOver  bool
@@ -48,22 +50,33 @@ type createOptions struct {
 
 func backupCreateCommand() *Command {
 	return &Command{
-		Noun: "backup", Verb: "create", Args: "DEST", Short: "back up the whole cluster while it is in use",
+		Noun: "backup", Verb: "create", Args: "DEST", Short: "back up the cluster, or one directory, while it is in use",
 		Long: "Stores the state of all trees at one instant, compressed and checksummed. Only what has changed since " +
 			"the last backup in DEST is written, and a run that was interrupted continues when you repeat it. Run it " +
 			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
 			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
 			"or hold backups of this cluster with the same recipients. It warns when it starts a destination " +
 			"on one of the node's own disks, or one whose backups have vanished. If those were on another disk, which " +
-			"is then probably not mounted, it fails.",
+			"is then probably not mounted, it fails.\n" +
+			"With --path it stores one directory of /dc/data, without snapshots and trashes, in a DEST of its own. " +
+			"Only `dcctl backup restore` restores that, and `dcctl doctor` does not count it. It keeps the rows " +
+			"that it needs in $TMPDIR or /var/tmp.",
 		Exits: ", 3 the backup is made, but lacks blocks that could not be read",
 		Example: "dcctl backup create /mnt/backups/dc\n" +
+			"dcctl backup create /mnt/backups/home --path /dc/data/home\n" +
 			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(createOptions)
 			o.addFlags(fs, "afterwards remove all but the newest `N` backups")
 			o.addWriterFlags(fs)
 			fs.BoolVar(&o.full, "full", false, "store everything again instead of building on earlier backups")
+			fs.Func("path", "back up only this `directory` of /dc/data", func(word string) error {
+				if word == "" || o.path != "" {
+					return errors.New("name one directory")
+				}
+				o.path = word
+				return nil
+			})
 			return o
 		},
 		Run: abandonable(runBackupCreate),
@@ -108,7 +121,13 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 	if err != nil {
 		return err
 	}
-	return opts.(*createOptions).createIn(ctx, env, dest)
+	o := opts.(*createOptions)
+	if o.path != "" {
+		if o.path, err = env.backupPath(o.path); err != nil {
+			return err
+		}
+	}
+	return o.createIn(ctx, env, dest)
 }
 
 func (o *createOptions) createIn(ctx context.Context, env *Env, dest store.Store) error {
@@ -161,15 +180,22 @@ func (o *createOptions) create(
 		defer debug.SetGCPercent(debug.SetGCPercent(backup.GCPercent))
 	}
 	var progress backup.Progress
-	stop := env.showBackupProgress("backing up", "waiting for "+dest.String()+" and the cluster", &progress)
-	defer stop()
+	stop := env.showBackupProgress("", "waiting for "+dest.String()+" and the cluster", &progress)
+	defer func() { stop() }()
+	show := func(doing string, p *backup.Progress) *backup.Progress {
+		stop()
+		stop = env.showBackupProgress(doing, doing, p)
+		return p
+	}
+	source := &backupSource{env: env, cc: cc, options: o, show: show}
+	defer source.close()
 	var missing []file.BlockID
 	w, err := backup.OpenWriter(ctx, dest, backup.WriterConfig{
-		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full,
-		Progress: &progress, Warn: env.warnOfBackup, MayStart: func() error { return o.mayStart(env, place) },
+		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full, Path: o.path,
+		Progress: &progress, Warn: env.warnOfBackup, MayStart: func() error { return source.mayStart(ctx, place) },
 		Missing: func(id file.BlockID) {
 			if len(missing) < cut.MaxNamedBlocks {
-				missing = append(missing, id)
+				missing = append(missing, source.clusterID(id))
 			}
 		},
 	})
@@ -182,12 +208,7 @@ func (o *createOptions) create(
 		env.warnOfOwnDisk(dest)
 	}
 	inside := env.servesItself(ctx, dest)
-	var m *backup.Manifest
-	c, err := cut.Take(ctx, cc)
-	if err == nil {
-		defer c.Close()
-		m, err = w.Create(ctx, backup.Describe(c), readableBlocks{c})
-	}
+	m, err := source.storeIn(ctx, w, &progress)
 	if stop(); err != nil && ctx.Err() != nil {
 		return errors.New("the backup was interrupted; run the same command again to continue it")
 	} else if err != nil {
@@ -195,12 +216,12 @@ func (o *createOptions) create(
 	}
 	o.resumable = false
 	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
-	result.MissingFiles = env.nameMissingFiles(ctx, c, missing)
-	c.Close()
+	result.MissingFiles = env.nameMissingFiles(ctx, source.cut, o.path, missing)
+	source.close()
 	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes(), OwnDisk: place.ownDisk}
 	if inside {
 		env.warnOfOwnEndpoint(dest)
-	} else if err := cut.SetLast(ctx, cc, record); err != nil {
+	} else if err := source.record(ctx, record); err != nil {
 		env.warnOfBackup(fmt.Sprintf("the backup is complete, but `dcctl doctor` will not know of it: %v", err))
 	}
 	if o.keep > 0 {
@@ -229,11 +250,12 @@ func (r readableBlocks) Blocks(ctx context.Context, fn func(cut.Block) error) er
 }
 
 // nameMissingFiles warns of each file that lacks blocks in the backup.
-func (e *Env) nameMissingFiles(ctx context.Context, c *cut.Cut, missing []file.BlockID) []cut.File {
+func (e *Env) nameMissingFiles(ctx context.Context, c *cut.Cut, top string, missing []file.BlockID) []cut.File {
 	if len(missing) == 0 {
 		return nil
 	}
 	files, more, err := c.Files(ctx, missing)
+	files = slices.DeleteFunc(files, func(f cut.File) bool { return !backupCovers(top, f.Path) })
 	for _, f := range files {
 		e.warnOfBackup(fmt.Sprintf("%q lacks %d bytes in this backup", f.Path, f.Bytes))
 	}

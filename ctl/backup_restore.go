@@ -146,6 +146,9 @@ func runBackupRestore(ctx context.Context, env *Env, opts any, args []string) er
 	if err != nil {
 		return err
 	}
+	if !backupCovers(b.Path, filepath.Join("/dc", r.tree, r.from)) {
+		return fmt.Errorf("backup %s has only %s; name that directory or a path in it", b.ID, b.Path)
+	}
 	result, err := r.restore(ctx, env, b)
 	if err != nil && ctx.Err() != nil {
 		return errors.New("the restore was interrupted; run it again")
@@ -296,6 +299,9 @@ func (o *restoreBlocksOptions) restore(
 	b, err := o.open(ctx, env, destination)
 	if err != nil {
 		return extract.BlocksResult{}, err
+	}
+	if b.Path != "" {
+		return extract.BlocksResult{}, fmt.Errorf("%s has only %s, not a whole cluster", destination, b.Path)
 	}
 	if b.Cluster != cluster { // in which the same ids stand for other bytes
 		return extract.BlocksResult{}, fmt.Errorf("%s has backups of cluster %s, but this cluster comes from one of %s",

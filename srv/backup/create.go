@@ -111,7 +111,7 @@ func (c *creation) begin(ctx context.Context, from Cut) error {
 	c.m = &Manifest{
 		ID:         fmt.Sprintf("%06d-%s", numberOf(l.find(""))+1, from.Time.UTC().Format(idTimeLayout)),
 		Repository: c.repo.config.ID, Cluster: from.Cluster, Version: from.Version, Time: from.Time.UTC(),
-		Full: c.cfg.Full,
+		Full: c.cfg.Full, Path: c.repo.config.Path,
 	}
 	if err := c.setKey(from.Secret); err != nil {
 		return err

@@ -147,7 +147,7 @@ func TestTheWrongDestinationIsRefusedAndUntouched(t *testing.T) {
 	encrypted.create()
 	foreign.store.objects["thesis.tex"] = []byte("mine")
 	newer := plain.fork()
-	newer.store.objects[configName] = []byte("missingos-backup repository 2\nanything")
+	newer.store.objects[configName] = []byte("missingos-backup repository 3\nanything")
 	other := newIdentity(t)
 	for _, tc := range []struct {
 		f    *fixture
@@ -159,7 +159,7 @@ func TestTheWrongDestinationIsRefusedAndUntouched(t *testing.T) {
 		{plain, encrypted.cfg, "not encrypted"},
 		{encrypted, plain.cfg, "--encrypt-to " + encrypted.cfg.Recipients[0]},
 		{encrypted, newFixture(t, true).cfg, "same recipients"},
-		{newer, plain.cfg, "dest/repository: has format 2"},
+		{newer, plain.cfg, "dest/repository: has format 3"},
 		{newFixture(t, false), WriterConfig{Cluster: "c1", Recipients: []string{""}}, "not an age recipient"},
 		{newFixture(t, false), WriterConfig{Cluster: "c1", Recipients: []string{other.String()}}, "a private key"},
 		{newFixture(t, false), WriterConfig{}, "has no backups"},

@@ -26,6 +26,7 @@ const (
 
 const (
 	format        = 1
+	treeFormat    = 2 // of a config with a path, so that releases before 0.14 refuse its repository
 	documentMagic = "missingos-backup"
 	idTimeLayout  = "20060102T150405Z"
 )
@@ -41,7 +42,8 @@ var (
 type config struct {
 	ID         string   `json:"id"`
 	Cluster    string   `json:"cluster"`
-	Recipients []string `json:"recipients"` // sorted
+	Recipients []string `json:"recipients"`    // sorted
+	Path       string   `json:"path,omitzero"` // see WriterConfig
 }
 
 // A catalog lists the backups, so that the loss of a manifest is noticed. A backup that it lacks is still valid.
@@ -50,7 +52,7 @@ type catalog struct {
 	Backups    []string `json:"backups"`
 }
 
-// A Manifest describes one backup. It is not encrypted, and holds no names or values of users' data.
+// A Manifest describes one backup. It is not encrypted, and holds no names or values of users' data but Path.
 type Manifest struct {
 	ID         string    `json:"id"`
 	Repository string    `json:"repository"`
@@ -62,6 +64,8 @@ type Manifest struct {
 	BlockBytes int64     `json:"block_bytes"`
 	BlockIndex Rows      `json:"block_index"`
 	Packs      []Pack    `json:"packs"`
+	// Path is the only directory that the backup has, such as /dc/data/home. It is empty for the whole cluster.
+	Path string `json:"path,omitzero"`
 	// MissingBlocks counts the optional blocks (see cut.Block) that could not be read.
 	MissingBlocks int64 `json:"missing_blocks,omitzero"`
 	// Key is a frame with the key of the rows' fingerprints, encrypted like the rows. KeyID is a hash of that key.
@@ -177,13 +181,18 @@ func encodeDocument(d document) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return fmt.Appendf(nil, "%s %s %d\n%s\n%s", documentMagic, d.kind(), format, body, documentSum(d, body)), nil
+	version := format
+	if c, ok := d.(*config); ok && c.Path != "" {
+		version = treeFormat
+	}
+	sum := documentSum(d, version, body)
+	return fmt.Appendf(nil, "%s %s %d\n%s\n%s", documentMagic, d.kind(), version, body, sum), nil
 }
 
-// documentSum returns the last line of a document in this format.
-func documentSum(d document, body []byte) string {
+// documentSum returns the last line of a document in a format.
+func documentSum(d document, version int, body []byte) string {
 	h := sha256.New()
-	fmt.Fprintf(h, "%s %s %d\n%s\n", documentMagic, d.kind(), format, body)
+	fmt.Fprintf(h, "%s %s %d\n%s\n", documentMagic, d.kind(), version, body)
 	return fmt.Sprintf("%x\n", h.Sum(nil))
 }
 
@@ -196,14 +205,23 @@ func decodeDocument(text []byte, d document) error {
 	}
 	word, rest, _ := bytes.Cut(rest, []byte("\n"))
 	body, sum, _ := bytes.Cut(rest, []byte("\n"))
-	intact := string(sum) == documentSum(d, body) // then another number is damage, not another format
-	if version, err := strconv.Atoi(string(word)); err == nil && version > format && !intact {
+	newest, written := format, 0
+	if _, ok := d.(*config); ok {
+		newest = treeFormat
+	}
+	for version := format; version <= newest; version++ {
+		if string(sum) == documentSum(d, version, body) {
+			written = version
+		}
+	}
+	intact := written != 0 // then another number is damage, not another format
+	if version, err := strconv.Atoi(string(word)); err == nil && version > newest && !intact {
 		return dc.Errorf(dc.Unsupported, "", "", "has format %d, but this version reads only up to %d; use a newer one",
-			version, format)
+			version, newest)
 	}
 	if len(sum) <= 2*sha256.Size {
 		return errTruncated
-	} else if !intact || string(word) != strconv.Itoa(format) {
+	} else if !intact || string(word) != strconv.Itoa(written) {
 		return errChecksum
 	}
 	if json.Unmarshal(body, d) != nil {

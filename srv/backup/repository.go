@@ -65,6 +65,9 @@ func (r *Repository) Encrypted() bool { return len(r.config.Recipients) > 0 }
 // ID tells the repository from any other, also of the same cluster.
 func (r *Repository) ID() string { return r.config.ID }
 
+// Path returns [Manifest.Path] of all its backups.
+func (r *Repository) Path() string { return r.config.Path }
+
 // Recipients returns the public keys that the backups are encrypted to.
 func (r *Repository) Recipients() []string { return slices.Clone(r.config.Recipients) }
 
@@ -82,7 +85,7 @@ func (r *Repository) List(ctx context.Context, fn func(m *Manifest, problem erro
 		} else if !isDamage(problem) && !errors.Is(problem, dc.Unsupported) {
 			return problem
 		} else {
-			m = &Manifest{ID: id}
+			m = &Manifest{ID: id, Path: r.config.Path}
 		}
 		if problem != nil && r.pruned(ctx, id) {
 			continue

@@ -63,3 +63,17 @@ func TestTheManifestOfTenPetabytesFits(t *testing.T) {
 		t.Errorf("it has %d bytes", got)
 	}
 }
+
+func TestLargePacksFollowSmallerObjectsOfRows(t *testing.T) {
+	f := newFixture(t, false)
+	f.setRows(1, 0, 2000, 1, 1000)
+	f.addBlocks(10, dc.MaxBlockBytes)
+	s := defaultSizes
+	s.packs, s.smallCheckpointBytes = 2, -dc.GiB // no checkpoint ends a pack
+	m, err := f.createWith(s)
+	f.must(err)
+	if f.must(f.compare("", f.cluster)); len(m.Packs) != 2 {
+		t.Errorf("got the packs %v, want two", m.Packs)
+	}
+	f.mustVerify()
+}

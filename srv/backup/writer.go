@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -24,6 +25,9 @@ const lockRetry = time.Second
 type WriterConfig struct {
 	// Cluster is the id of the cluster to back up. If it is empty, the repository must exist and can only be pruned.
 	Cluster string
+	// Path is the directory that the source has, or empty for the whole cluster. It is the same for all backups of a
+	// repository.
+	Path string
 	// Recipients are age public keys, or files of them. They must be the same for all backups of a repository.
 	Recipients []string
 	// Wait is how long to wait for another writer to finish.
@@ -76,7 +80,7 @@ func OpenWriter(ctx context.Context, s store.Store, cfg WriterConfig) (_ *Writer
 		err = w.open(ctx, s) // another writer may have been first
 	}
 	if w.repo == nil && err == nil {
-		w.repo = &Repository{store: s, config: config{rand.Text(), cfg.Cluster, w.cfg.Recipients}}
+		w.repo = &Repository{store: s, config: config{rand.Text(), cfg.Cluster, w.cfg.Recipients, cfg.Path}}
 		err = w.put(ctx, configName, &w.repo.config)
 	}
 	if err != nil {
@@ -104,6 +108,9 @@ func (w *Writer) open(ctx context.Context, s store.Store) error {
 	case r.config.Cluster != w.cfg.Cluster:
 		return refuse("holds backups of another cluster, %s, and this is %s; name a new or empty directory",
 			r.config.Cluster, w.cfg.Cluster)
+	case r.config.Path != w.cfg.Path:
+		return refuse("holds backups of %s, not of %s; name a new or empty directory",
+			cmp.Or(r.config.Path, "the whole cluster"), cmp.Or(w.cfg.Path, "the whole cluster"))
 	case slices.Equal(r.config.Recipients, w.cfg.Recipients):
 	case !r.Encrypted():
 		return refuse("holds backups that are not encrypted; name a new or empty directory for encrypted ones")

@@ -53,6 +53,9 @@ type Result struct {
 // Check tells why a backup cannot be restored by this program, which has the given version, at this time.
 func Check(b *backup.Backup, version string, now time.Time) error {
 	op := "restore backup " + b.ID
+	if b.Path != "" {
+		return dc.Errorf(dc.Invalid, op, "", "it has only %s, not a whole cluster; use `dcctl backup restore`", b.Path)
+	}
 	theirs, known := dc.ParseVersion(b.Version)
 	if ours, release := dc.ParseVersion(version); known && release && ours.Before(theirs) {
 		return dc.Errorf(dc.Unsupported, op, "",

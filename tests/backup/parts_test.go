@@ -17,6 +17,7 @@ func takeToS3(b *bank) (restoreParts func(node)) {
 		b.t.Setenv(name, value)
 	}
 	made := take(b, "s3://backups/dc", "", "")
+	take(b, "s3://backups/tree", "--path /dc/data", "")
 	return func(n node) {
 		const restore = "dcctl backup restore s3://backups/dc "
 		files := node{n.t, n.dir, n.t.TempDir()}
@@ -25,15 +26,23 @@ func takeToS3(b *bank) (restoreParts func(node)) {
 %[2]s /dc/data --to %[3]s
 %[2]s /dc/kv/bank --to $M/kv/restored
 wait $!`, n.t.TempDir(), restore, files.path("data")))
+		tree := node{n.t, n.dir, n.t.TempDir()}
+		n.sh("dcctl backup restore s3://backups/tree /dc/data --to " + tree.path("data"))
 		for coin := range coins {
-			var asFile, asRow int
+			var asFile, asRow, inTree int
 			for _, account := range accounts {
 				if has(n.t, fileOf(files, account, coin), content(coin)) {
 					asFile++
 				}
+				if has(n.t, fileOf(tree, account, coin), content(coin)) {
+					inTree++
+				}
 				if has(n.t, n.path("kv/restored/%s-%d", account, coin), content(coin)[:100]) {
 					asRow++
 				}
+			}
+			if inTree != 1 {
+				n.t.Errorf("the backup of one tree has coin %d as %d files, want one", coin, inTree)
 			}
 			if asFile != 1 || asRow != 1 {
 				n.t.Errorf("coin %d was restored as %d files and %d rows, want one of each", coin, asFile, asRow)

@@ -5,5 +5,7 @@
 // concluded there. Files are written with ordinary system calls, and tables, topics and blocks through the admin
 // socket.
 //
+// A [Subtree] reads a live cut in the same way, for a backup of one directory.
+//
 // Nothing gets its name before it is whole, and a run keeps no state that the next one needs.
 package extract

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"math"
 	"os"
 	"path"
@@ -52,19 +53,11 @@ func (s *Source) Files(ctx context.Context, from, to string) (Result, error) {
 	if _, err := os.Stat(path.Dir(to)); err != nil {
 		return Result{}, fmt.Errorf("%w; make that directory first", err)
 	}
-	t := &tree{Source: s, path: from, items: map[file.Ino]*item{}, unsettled: map[dc.GroupID][]*command.DataRow{}}
+	t := s.newTree(from)
 	if err := t.findItems(ctx); err != nil {
 		return Result{}, err
 	}
-	needed := map[int]bool{}
-	for ino := range t.items {
-		needed[t.layout.GroupOf(ino.Slot())] = true
-	}
-	groups := s.groups(func(g backup.Group) bool { return g.Kind == dc.KindData && needed[groupNumber(g)] })
-	shards, err := s.load(ctx, "reading inodes", groups, machineRows(func(key []byte) bool {
-		ino, ok := data.ContentRow(key)
-		return ok && t.items[ino] != nil
-	}))
+	shards, err := t.loadContent(ctx, slices.Sorted(maps.Keys(t.items)))
 	if err != nil {
 		return Result{}, err
 	}
@@ -74,6 +67,24 @@ func (s *Source) Files(ctx context.Context, from, to string) (Result, error) {
 		return err
 	})
 	return result, err
+}
+
+func (s *Source) newTree(from string) *tree {
+	return &tree{Source: s, path: from, items: map[file.Ino]*item{}, unsettled: map[dc.GroupID][]*command.DataRow{}}
+}
+
+// loadContent reads the rows of inodes, which are sorted, other than their entries.
+func (t *tree) loadContent(ctx context.Context, inodes []file.Ino) ([]*shard, error) {
+	needed := map[int]bool{}
+	for _, ino := range inodes {
+		needed[t.layout.GroupOf(ino.Slot())] = true
+	}
+	groups := t.groups(func(g backup.Group) bool { return g.Kind == dc.KindData && needed[groupNumber(g)] })
+	return t.load(ctx, "reading inodes", groups, machineRows(func(key []byte) bool {
+		ino, ok := data.ContentRow(key)
+		_, wanted := slices.BinarySearch(inodes, ino)
+		return ok && wanted
+	}))
 }
 
 func exists(path string) error {
@@ -87,26 +98,31 @@ func groupNumber(g backup.Group) int {
 
 // findItems reads the names of all data groups, and walks to the top and through all below it.
 func (t *tree) findItems(ctx context.Context) error {
+	shards, err := t.loadNames(ctx)
+	if err != nil {
+		return err
+	}
+	defer t.closeShards()
+	return t.viewSettled(shards, func() error { return t.walk(ctx) })
+}
+
+// loadNames reads the names of all data groups, and sets layout and unsettled.
+func (t *tree) loadNames(ctx context.Context) ([]*shard, error) {
 	groups, names := t.groupsOfKind(dc.KindData), machineRows(data.NameRow)
 	if len(groups) == 1 { // then nothing is in another group, or on its way to one
 		names.past = data.PastEntries
 	}
 	shards, err := t.load(ctx, "reading names", groups, names)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer t.closeShards()
-	err = view(shards, func(states []storage.GroupState) error {
+	return shards, view(shards, func(states []storage.GroupState) error {
 		t.layout = data.MergeLayouts(states)
 		for _, g := range states {
 			t.unsettled[g.Group] = data.Unsettled(g, states)
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	return t.viewSettled(shards, func() error { return t.walk(ctx) })
 }
 
 // viewSettled completes the changes across groups in shards, and calls read while they are t's readers.

@@ -44,6 +44,7 @@ func (r *Result) note(format string, args ...any) {
 // A Source restores one thing from a backup. The caller must Close it.
 type Source struct {
 	backup  *backup.Backup
+	rows    func(context.Context, dc.GroupID, func(cut.Row) error) error // of the backup, or of a live cut
 	phase   Phase
 	scratch *os.File // locked while it is in use
 	made    int
@@ -62,7 +63,7 @@ func Open(b *backup.Backup, tempDir string, phase Phase) (*Source, error) {
 		return nil, errors.Join(err, os.Remove(dir))
 	}
 	_ = unix.Flock(int(scratch.Fd()), unix.LOCK_EX) // where that fails, so does the attempt of removeAbandoned
-	return &Source{backup: b, phase: phase, scratch: scratch}, nil
+	return &Source{backup: b, rows: b.Rows, phase: phase, scratch: scratch}, nil
 }
 
 func removeAbandoned(tempDir string) {
@@ -146,7 +147,7 @@ func (s *Source) load(ctx context.Context, doing string, groups []backup.Group, 
 	}
 	for _, g := range groups {
 		selected := func(put func(key []byte, meta byte, value []byte) error) error {
-			err := s.backup.Rows(ctx, g.ID, func(row cut.Row) error {
+			err := s.rows(ctx, g.ID, func(row cut.Row) error {
 				progress.Done.Add(int64(len(row.Key) + len(row.Value)))
 				if rows.past != nil && rows.past(row.Key) {
 					return errPast
