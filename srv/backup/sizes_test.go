@@ -37,6 +37,7 @@ func TestPacksGrowSoThatTheManifestStaysSmall(t *testing.T) {
 }
 
 func TestLargeCheckpointsAreASmallShareOfWhatIsWritten(t *testing.T) {
+	newFixture(t, false).create() // the channels of the shared zstd encoder must not belong to the bubble
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.addBlocks(1000, 4*dc.KiB)
