@@ -17,6 +17,9 @@ type checkOptions struct {
 	timeout      time.Duration
 }
 
+// dataCheckTimeout allows for reading all blocks of a large cluster. Each step has a short limit of its own.
+const dataCheckTimeout = 365 * 24 * time.Hour
+
 func dataCheckCommand() *Command {
 	return &Command{
 		Noun: "data", Verb: "check",
@@ -37,7 +40,7 @@ func dataCheckCommand() *Command {
 			o := &checkOptions{}
 			fs.BoolVar(&o.repair, "repair", false, "repair what can be repaired safely")
 			fs.BoolVar(&o.read, "read", false, "read every block and verify its checksums")
-			fs.DurationVar(&o.timeout, "timeout", checkTimeout, "time limit for the whole check")
+			fs.DurationVar(&o.timeout, "timeout", dataCheckTimeout, "time limit for the whole check")
 			return o
 		},
 		Run: runDataCheck,
