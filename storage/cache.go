@@ -20,9 +20,8 @@ import (
 // It has two halves: rows go into the young one and are moved there when they are used; when it is full it becomes the old one, and what was left in
 // that is forgotten.
 type cache struct {
-	limit int // bytes of each half
-
 	mu         sync.Mutex
+	limit      int // bytes of each half
 	through    dc.Index
 	young, old map[string]*cachedRow
 	bytes      int // of young
@@ -40,6 +39,12 @@ func (r *cachedRow) bytes() int { return len(r.key) + len(r.value) + 112 }
 
 func newCache(limit int, at dc.Index) *cache {
 	return &cache{limit: limit / 2, through: at, young: map[string]*cachedRow{}}
+}
+
+func (c *cache) resize(limit int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limit = limit / 2
 }
 
 // get finds a row as of version at.
@@ -76,12 +81,12 @@ func (c *cache) fits(key, value []byte) bool { return len(key)+len(value) <= c.l
 
 // fill keeps what Badger said of a row as of version at, unless something was written since. value must not change any more.
 func (c *cache) fill(key, value []byte, there bool, at dc.Index) {
-	if key[0] == shardKeys && !bytes.HasPrefix(key, []byte(segmentPrefix)) || !c.fits(key, value) {
+	if key[0] == shardKeys && !bytes.HasPrefix(key, []byte(segmentPrefix)) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if at == c.through && c.findLocked(key) == nil {
+	if at == c.through && c.fits(key, value) && c.findLocked(key) == nil {
 		row := &cachedRow{key: string(key), value: value, there: there, since: at}
 		c.young[row.key], c.bytes = row, c.bytes+row.bytes()
 	}

@@ -21,7 +21,11 @@ const (
 )
 
 // condemn records that the generation's tables are damaged. From then on it is neither read nor applied to.
-func (g *generation) condemn(cause error) { g.damage.CompareAndSwap(nil, &cause) }
+func (g *generation) condemn(cause error) {
+	if g.damage.CompareAndSwap(nil, &cause) && g.isLarge.Load() {
+		_ = g.markSuspect() // it may be marked already
+	}
+}
 
 // damaged returns the cause given to condemn, or nil.
 func (g *generation) damaged() error {
@@ -33,11 +37,18 @@ func (g *generation) damaged() error {
 
 // verify checks the tables before Badger opens them. The caller is the only one who opens or closes the files.
 func (g *generation) verify(cfg *Config) error {
-	if g.verified && tableBytes(g.path) > quickVerifyBytes {
+	if g.verified && (g.isLarge.Load() || tableBytes(g.path) > quickVerifyBytes) {
 		return nil
 	}
-	err := verifyTables(g.path, func(int) error { cfg.progress(); return nil })
+	check, lazy := wholeTableCheck(), g.beginUnverified()
+	if lazy {
+		check = checkTableEnd
+	}
+	err := checkTables(g.path, 0, check, func(uint64, int) error { cfg.progress(); return nil })
 	g.verified = err == nil
+	if g.verified && !lazy {
+		g.clearSuspect()
+	}
 	return err
 }
 
@@ -122,7 +133,7 @@ func (s *Shard) Scrub(ctx context.Context) error {
 	}
 	// Files that were never checkpointed may be torn by a power cut; they are discarded when the shard is opened.
 	if s.Durable().Index > 0 || !s.Stats().Shelved {
-		err = unreadable(verifyTables(g.path, pace))
+		err = unreadable(g.scrubTables(&s.cfg, pace))
 	}
 	switch {
 	case !s.isCurrent(g):

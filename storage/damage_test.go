@@ -322,7 +322,7 @@ func TestCompactionDoesNotHideDamage(t *testing.T) {
 	must(t, err)
 	flipIn(t, dir, "db-1/*.sst", damageValue(100, 2))
 	must(t, db.Close())
-	s.gen.db, _, err = openBadger(s.gen.path, &s.cfg)
+	s.gen.db, _, err = s.gen.openBadger(&s.cfg)
 	must(t, err)
 	if reports.Load() == 0 {
 		t.Error("the compaction did not report the damage")

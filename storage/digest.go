@@ -39,6 +39,7 @@ func (s *Shard) Digest(ctx context.Context, at dc.Index) (Digest, error) {
 	for {
 		begin := time.Now()
 		done, err := h.digest(sum, &d, &last)
+		s.digested.Add(1)
 		if err != nil || done {
 			sum.Sum(d.Sum[:0])
 			return d, dc.Wrap(err, "storage.digest", s.dir)
@@ -48,6 +49,9 @@ func (s *Shard) Digest(ctx context.Context, at dc.Index) (Digest, error) {
 		}
 	}
 }
+
+// DigestSteps returns a number that grows while any call of Digest gets further.
+func (s *Shard) DigestSteps() uint64 { return s.digested.Load() }
 
 // holdAt keeps the state after an entry that is applied already.
 func (s *Shard) holdAt(at dc.Index) (*Held, error) {

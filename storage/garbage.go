@@ -167,6 +167,8 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 		g.garbage.compacted = run.upTo
 	}
 	g.garbage.tablesCost, g.garbage.surveyed, g.garbage.survey = 0, run.upTo, survey{}
+	sizeBytes, _ := g.levelBytes()
+	g.resize(&s.cfg, sizeBytes)
 	s.collector.busy.Store(false)
 	g.unrefLocked()
 	s.free.Broadcast()
@@ -311,8 +313,14 @@ func (g *generation) flatten(stop func() bool) (err error) {
 	return nil
 }
 
-// Infof logs nothing. It calls the step function of flatten.
+// openingStep begins the message that Badger logs every three seconds while it gets on with opening tables.
+const openingStep = "%d tables out of %d opened"
+
+// Infof logs nothing. It reports the progress of opening, and calls the step function of flatten.
 func (l *badgerLog) Infof(format string, _ ...any) {
+	if strings.HasPrefix(format, openingStep) && l.cfg.progress != nil {
+		l.cfg.progress()
+	}
 	if step := l.step.Load(); step != nil && strings.HasPrefix(format, flattenStep) {
 		(*step)()
 	}

@@ -36,8 +36,12 @@ type generation struct {
 	segments *segment.Store
 	garbage  garbage
 
-	verified bool                  // this process has verified all tables once
+	verified bool                  // this process has checked all tables once
 	damage   atomic.Pointer[error] // see condemn
+
+	isLarge   atomic.Bool  // see large.go
+	sizeBytes atomic.Int64 // of the tables, when they were last counted
+	suspicion alarm        // removes suspectFile
 
 	large map[string]int // keys whose value is in chunks, and how many; used on the apply path only
 
@@ -55,7 +59,7 @@ type generation struct {
 
 const (
 	chunkBytes = 256 * dc.KiB
-	// tableBytesMax is the size of a table, on all levels: 10 GiB are some 2,600 files.
+	// tableBytesMax is the size of a table on all levels, unless the shard is large.
 	tableBytesMax = 4 * dc.MiB
 	largeValue    = 1 // Badger's user meta byte of a row whose value is in chunks
 	chunkPrefix   = "!v"
@@ -143,10 +147,11 @@ func (g *generation) openFiles(cfg *Config) (rec checkpointRecord, err error) {
 	if err := removeEmptyLogs(g.path); err != nil {
 		return rec, err
 	}
+	g.resize(cfg, tableBytes(g.path))
 	if err := errors.Join(g.verify(cfg), verifyHeaders(g.path), verifyLogs(g.path, rec.Index, rebooted)); err != nil {
 		return rec, err
 	}
-	db, awake, err := openBadger(g.path, cfg)
+	db, awake, err := g.openBadger(cfg)
 	if err != nil {
 		return rec, &Fault{err}
 	}
@@ -179,14 +184,19 @@ func (g *generation) beginAnew(rec checkpointRecord, boot string) error {
 }
 
 // openBadger opens the files without compactors, unless they have work: each time that a shard is put away may leave one more table.
-func openBadger(path string, cfg *Config) (db *badger.DB, awake bool, err error) {
-	if db, err = openManaged(badgerOptions(path, cfg, false)); err != nil || db.Levels()[0].NumTables < wakeTables {
+// A large shard gets them at once, so that it need not be reopened.
+func (g *generation) openBadger(cfg *Config) (db *badger.DB, awake bool, err error) {
+	if g.isLarge.Load() && !cfg.Full() {
+		db, err = openManaged(g.options(cfg, true))
+		return db, true, err
+	}
+	if db, err = openManaged(g.options(cfg, false)); err != nil || db.Levels()[0].NumTables < wakeTables {
 		return db, false, err
 	}
 	if err := db.Close(); err != nil {
 		return nil, false, err
 	}
-	db, err = openManaged(badgerOptions(path, cfg, true))
+	db, err = openManaged(g.options(cfg, true))
 	return db, true, err
 }
 
@@ -284,8 +294,10 @@ func (g *generation) unrefLocked() {
 		return
 	}
 	go func() {
+		g.suspicion.stop()
 		if g.db != nil {
 			g.closeErr = errors.Join(g.db.Close(), g.segments.Close())
+			g.clearSuspect()
 		}
 		generations.Delete(g)
 		switch {

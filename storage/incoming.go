@@ -41,7 +41,8 @@ type incoming struct {
 }
 
 // openIncoming opens what is left in a shard's directory, or nothing. It cuts off a torn end.
-func openIncoming(dir string, h hooks) (*incoming, error) {
+// It calls reread after each frame.
+func openIncoming(dir string, h hooks, reread func(*incoming)) (*incoming, error) {
 	in := &incoming{path: filepath.Join(dir, incomingFile), hooks: h}
 	var err error
 	if in.file, err = os.OpenFile(in.path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
@@ -60,6 +61,7 @@ func openIncoming(dir string, h hooks) (*incoming, error) {
 		}
 		good = sr.consumed
 		in.count(sr, rows)
+		reread(in)
 		if done {
 			in.whole = true
 			break

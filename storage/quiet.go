@@ -34,8 +34,15 @@ func (s *Shard) wrote(bytes int) error {
 		return nil
 	}
 	z.bytes = 0
+	sizeBytes, _ := s.gen.levelBytes()
+	s.gen.resize(&s.cfg, sizeBytes)
 	if s.gen.awake {
 		z.schedule()
+		if s.gen.outgrown() && !s.cfg.Full() {
+			if err := s.reopen(true, compactWait); err != nil {
+				return &Fault{err}
+			}
+		}
 		return nil
 	}
 	tables := s.gen.db.Levels()[0].NumTables
@@ -58,14 +65,14 @@ func (s *Shard) wrote(bytes int) error {
 // schedule sets or moves the time of the next attempt to sleep.
 func (z *sleeper) schedule() { z.set(sleepAfter, z.shard.sleep) }
 
-// sleep reopens the files without compactors if they have no work.
+// sleep reopens the files without compactors if they have no work, unless the shard is large.
 func (s *Shard) sleep() {
 	s.apply.Lock()
 	defer s.apply.Unlock()
 	s.mu.Lock()
 	idle := s.gen != nil && s.failed == nil && !s.paused && s.gen.db != nil && s.gen.awake
 	s.mu.Unlock()
-	if !idle {
+	if !idle || s.gen.isLarge.Load() {
 		return
 	}
 	err := error(nil)
@@ -110,7 +117,7 @@ func (s *Shard) reopenPaused(g *generation, awake bool) error {
 	if err := g.db.Close(); err != nil {
 		return fmt.Errorf("reopen: %w", err)
 	}
-	db, err := openManaged(badgerOptions(g.path, &s.cfg, awake))
+	db, err := openManaged(g.options(&s.cfg, awake))
 	if err != nil {
 		return fmt.Errorf("reopen: %w", err)
 	}

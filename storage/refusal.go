@@ -19,7 +19,7 @@ const (
 	// maxRefusals in a row end the process if there are maxStrayTables files that only a restart removes.
 	maxRefusals    = 10
 	maxStrayTables = 10
-	// mergeSpaceBytes must be free for a merge to create another table.
+	// mergeSpaceBytes must be free for a merge to create another table, and more in proportion for a larger one.
 	mergeSpaceBytes = 8 * tableBytesMax
 )
 
@@ -52,7 +52,9 @@ func (l *badgerLog) refused(cause error, created int) {
 func (l *badgerLog) awaitSpace() {
 	for db := l.db.Load(); db != nil && !db.IsClosed() && db.Opts().NumCompactors > 0; {
 		var disk syscall.Statfs_t
-		if syscall.Statfs(l.path, &disk) != nil || disk.Bavail*uint64(disk.Bsize) >= mergeSpaceBytes || level0Full(db) {
+		levels := db.Levels()
+		needed := uint64(max(mergeSpaceBytes, mergeSpaceBytes/tableBytesMax*levels[len(levels)-1].TargetFileSize))
+		if syscall.Statfs(l.path, &disk) != nil || disk.Bavail*uint64(disk.Bsize) >= needed || level0Full(db) {
 			break
 		}
 		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))

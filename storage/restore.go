@@ -51,6 +51,7 @@ func (s *Shard) received(in *incoming) {
 	var r *Receipt
 	if in != nil {
 		r = &Receipt{in.mark.Index, in.taken, in.size, in.whole}
+		s.transferred(in.mark.Index, phaseReceiving, in.taken, in.size)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +72,9 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 	if failed != nil {
 		return failed
 	}
-	in, err := openIncoming(s.dir, s.cfg.hooks)
+	in, err := openIncoming(s.dir, s.cfg.hooks, func(in *incoming) {
+		s.transferred(in.mark.Index, phaseRereading, in.taken, in.size)
+	})
 	if err != nil {
 		return dc.Wrap(err, "storage.restore", s.dir)
 	}
@@ -190,6 +193,7 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 	if err != nil {
 		return nil, nil, err
 	}
+	sr.size = in.taken // the sender could only estimate it
 	if err := errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o700), s.cfg.hooks.at("generation made")); err != nil {
 		return nil, nil, err
 	}
@@ -220,7 +224,7 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 
 // fill loads the stream into a new Badger directory as sorted tables, without going through memtables, and checkpoints it.
 func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err error) {
-	db, err := openManaged(badgerOptions(path, &s.cfg, true))
+	db, err := openManaged(badgerOptions(path, &s.cfg, true).WithBaseTableSize(restoredTableBytes(sr.size)))
 	if err != nil {
 		return err
 	}
@@ -253,7 +257,8 @@ func (s *Shard) load(ctx context.Context, db *badger.DB, files *segment.Store, s
 	if err := w.PrepareIncremental(); err != nil { // Prepare would first drop everything, which takes 0.1 s even when there is nothing
 		return err
 	}
-	for {
+	for loaded := uint64(0); ; loaded += uint64(len(sr.payload)) {
+		s.transferred(sr.mark.Index, phaseInstalling, loaded, sr.size)
 		if err := ctx.Err(); err != nil {
 			return err
 		}

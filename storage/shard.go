@@ -21,6 +21,8 @@ type Config struct {
 	MemTableBytes int64
 	// CacheBytes is what hot rows may take in memory, about. Default 1 MiB.
 	CacheBytes int
+	// MemoryBytes, if set, is what the process may use. The row cache of a large shard then grows; see large.go.
+	MemoryBytes int64
 	// WriteAfter is how long the rows of applied entries may stay in memory before they go to Badger; see recent.go. A process that is killed goes on from
 	// what was written. Default: not at all.
 	WriteAfter time.Duration
@@ -65,6 +67,7 @@ type hooks struct {
 	pause       time.Duration                // in place of fetchPause
 	mergeRetry  time.Duration                // in place of the constant
 	freeBytes   func() int64                 // in place of the disk's
+	largeBytes  int64                        // in place of largeShardBytes
 }
 
 func (h hooks) at(name string) error {
@@ -129,6 +132,9 @@ func (c *Config) setDefaults() error {
 	if c.hooks.syncLogs == nil {
 		c.hooks.syncLogs = syncLogs
 	}
+	if c.hooks.largeBytes == 0 {
+		c.hooks.largeBytes = largeShardBytes
+	}
 	if c.hooks.pause == 0 {
 		c.hooks.pause = fetchPause
 	}
@@ -174,8 +180,9 @@ type Shard struct {
 	sleeper   sleeper
 	collector collector
 	shelf     alarm
-	queued    atomic.Bool // waits for a shelf slot
-	advanced  atomic.Bool // see Advances
+	queued    atomic.Bool   // waits for a shelf slot
+	advanced  atomic.Bool   // see Advances
+	digested  atomic.Uint64 // see DigestSteps
 	reaper    alarm
 	writer    alarm       // of the recent rows
 	reaping   atomic.Bool // reaper is set
@@ -199,8 +206,9 @@ type Shard struct {
 	moved    chan struct{} // closed and replaced when applied grows or the shard closes; nil if nobody waits
 	failed   error         // why the shard refuses work
 	receipt  *Receipt      // of the snapshot that is being received
-	aside    string        // what becomes of the state that the next Restore replaces; empty: it is removed
-	distrust bool          // what a former Restore has received is not to be used
+	transfer transferProgress
+	aside    string // what becomes of the state that the next Restore replaces; empty: it is removed
+	distrust bool   // what a former Restore has received is not to be used
 }
 
 // Open opens the shard in dir, creating it if there is none. A shard is open once at a time.
@@ -260,6 +268,7 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 		if s.incoming, err = leftIncoming(dir, rec.Index); err != nil {
 			return nil, dc.Wrap(err, "storage.open", dir)
 		}
+		s.transfer.index = s.incoming
 		generations.Store(s.gen, s)
 		return s, nil
 	}
@@ -277,13 +286,14 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.adoptLocked(g, l)
+	s.transfer.index = s.incoming
 	return s, nil
 }
 
 // adoptLocked makes g, whose files are open, with the ledger loaded from it, the shard's state. Called under apply, too, once the shard is in use.
 func (s *Shard) adoptLocked(g *generation, l *ledger) {
 	generations.Store(g, s)
-	s.ledger = l
+	s.ledger, s.transfer = l, transferProgress{}
 	s.gen, s.durable, s.began = g, g.durable, l.applied
 	s.applied, s.clock = Mark{l.applied, l.term}, l.clock
 	s.wakeLocked()

@@ -161,7 +161,7 @@ func (s *Shard) shelve() {
 	defer s.apply.Unlock()
 	s.mu.Lock()
 	open := s.gen != nil && s.failed == nil && !s.paused && s.gen.db != nil
-	idle := open && !s.used && !s.gen.awake && s.gen.refs == 1 && !s.mayReclaimLocked()
+	idle := open && !s.used && !s.gen.awake && !s.gen.isLarge.Load() && s.gen.refs == 1 && !s.mayReclaimLocked()
 	s.used = false
 	if open {
 		s.collectSoonLocked() // the node may have become full

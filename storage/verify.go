@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/fb"
@@ -35,27 +38,91 @@ func isCorrupt(err error) bool {
 // verifyTables checks the manifest of the Badger directory at path and every byte of its tables. Badger may be running.
 // After each table it calls pace with the table's size, and stops if that fails.
 func verifyTables(path string, pace func(bytes int) error) error {
+	return checkTables(path, 0, wholeTableCheck(), func(_ uint64, bytes int) error { return pace(bytes) })
+}
+
+// A tableCheck reads the table in a file, or a part of it.
+type tableCheck func(name string) (readBytes int, intact bool, err error)
+
+// wholeTableCheck returns a check of every byte, which reuses its buffer.
+func wholeTableCheck() tableCheck {
+	var content bytes.Buffer
+	return func(name string) (int, bool, error) {
+		err := readInto(&content, name)
+		return content.Len(), err == nil && tableIntact(content.Bytes()), err
+	}
+}
+
+// checkTableEnd checks what Badger reads when it opens a table: the index and the last block.
+func checkTableEnd(name string) (readBytes int, intact bool, err error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return 0, false, err
+	}
+	defer f.Close()
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return 0, false, err
+	}
+	return tableEndIntact(f, size)
+}
+
+// tableEndIntact reads a table backwards; see tableIntact for its layout.
+func tableEndIntact(r io.ReaderAt, size int64) (readBytes int, intact bool, err error) {
+	end := size
+	cut := func(n uint32) []byte { // nil if the bytes are not there
+		if err != nil || int64(n) > end {
+			return nil
+		}
+		b := make([]byte, n)
+		end -= int64(n)
+		_, err = r.ReadAt(b, end)
+		return b
+	}
+	cutField := func() []byte {
+		if length := cut(4); length != nil {
+			return cut(binary.BigEndian.Uint32(length))
+		}
+		return nil
+	}
+	sum := cutField()
+	if index := cutField(); len(index) > 0 && sumMatches(index, sum) {
+		table := fb.GetRootAsTableIndex(index, 0)
+		var last fb.BlockOffset
+		if table.Offsets(&last, table.OffsetsLength()-1) && int64(last.Offset())+int64(last.Len()) == end {
+			rows, sum := cutSized(cut(last.Len()))
+			intact = len(rows) > 0 && sumMatches(rows, sum)
+		}
+	}
+	return int(size - end), intact, err
+}
+
+// checkTables checks the manifest, and the tables with an id above after in the order of their ids. It calls done after
+// each, and stops if that fails.
+func checkTables(path string, after uint64, check tableCheck, done func(id uint64, readBytes int) error) error {
 	tables, err := listTables(path)
 	if err != nil {
 		return err
 	}
-	var content bytes.Buffer
-	for id, table := range tables {
+	for _, id := range slices.Sorted(maps.Keys(tables)) {
+		table, listed := tables[id]
+		if !listed || id <= after {
+			continue
+		}
 		if table.Compression != options.None {
 			continue // written by a tool, not by a shard; its blocks are still verified when they are read
 		}
 		name := filepath.Join(path, fmt.Sprintf("%06d.sst", id))
-		err := readInto(&content, name)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && !tableIntact(content.Bytes()) {
+		readBytes, intact, err := check(name)
+		if errors.Is(err, fs.ErrNotExist) || err == nil && !intact {
 			// A compaction takes a table out of the manifest before it truncates and removes the file.
-			var now map[uint64]badger.TableManifest
-			now, err = listTables(path)
-			if _, listed := now[id]; listed {
+			tables, err = listTables(path)
+			if _, listed := tables[id]; listed {
 				return corrupt(name, "the table is missing or does not match its checksums")
 			}
 		}
 		if err == nil {
-			err = pace(content.Len())
+			err = done(id, readBytes)
 		}
 		if err != nil {
 			return err
