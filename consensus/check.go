@@ -39,6 +39,7 @@ type Digester interface {
 // Compared is what a comparison found.
 type Compared struct {
 	At       time.Time
+	Took     time.Duration // from At on; zero if another node compared
 	Index    dc.Index
 	Through  dc.Index          // last entry that the comparison itself put into the log; zero if another node compared
 	Replicas []ComparedReplica // by node
@@ -53,6 +54,19 @@ type ComparedReplica struct {
 	Digest
 	Err error // it did not tell
 }
+
+// Unfinished lists the members that gave no sum. A comparison has not passed unless there are none.
+func (c *Compared) Unfinished() (nodes []dc.NodeID) {
+	for _, r := range c.Replicas {
+		if r.Err != nil {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	return nodes
+}
+
+// stallLooks is how often in Timing.CompareStall a member is asked for its progress.
+const stallLooks = 16
 
 // compareTries is how often a comparison begins anew when a replica's checkpoint came in between.
 const compareTries = 5
@@ -91,10 +105,12 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 		return nil, g.notLeader("compare")
 	}
 	through := dc.Index(0)
-	index, err := g.mark(ctx)
+	marking, cancel := context.WithTimeout(ctx, g.host.cfg.Timing.CompareStall)
+	defer cancel()
+	index, err := g.mark(marking)
 	if err == nil {
 		retry.Sleep(ctx, g.host.cfg.Timing.Rest) // or they would gather its commit with the one before
-		through, err = g.mark(ctx)               // with the second, followers hear at once that the first is committed
+		through, err = g.mark(marking)           // with the second, followers hear at once that the first is committed
 	}
 	if err != nil {
 		return nil, err
@@ -106,13 +122,17 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 	for n := range members {
 		wg.Go(func() {
 			r := ComparedReplica{Node: n}
-			r.Digest, r.Err = g.digestOf(ctx, n, c.Index)
+			r.Digest, r.Err = g.awaitDigest(ctx, n, c.Index)
 			mu.Lock()
 			defer mu.Unlock()
 			c.Replicas = append(c.Replicas, r)
 		})
 	}
 	wg.Wait()
+	if err := ctx.Err(); err != nil { // the caller has left, which says nothing about the replicas
+		return nil, dc.Errorf(dc.KindOf(err), "compare", g.cfg.ID.String(), "%w", err)
+	}
+	c.Took = time.Since(c.At)
 	slices.SortFunc(c.Replicas, func(a, b ComparedReplica) int { return int(int64(a.Node) - int64(b.Node)) })
 	c.judge(members)
 	return c, nil
@@ -128,6 +148,38 @@ func (g *Group) marked(ctx context.Context, f raft.ApplyFuture) (dc.Index, error
 		return 0, g.proposalError(err)
 	}
 	return dc.Index(f.Index()), nil
+}
+
+// awaitDigest waits for a member's sum for as long as the member makes progress.
+func (g *Group) awaitDigest(ctx context.Context, n dc.NodeID, at dc.Index) (Digest, error) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watching.Go(func() {
+		limit, seen := g.host.cfg.Timing.CompareStall, uint64(0)
+		for idle := 0; idle < stallLooks && retry.Sleep(ctx, limit/stallLooks); {
+			idle++
+			if steps := g.digestSteps(ctx, n); steps > seen {
+				seen, idle = steps, 0
+			}
+		}
+		cancel(dc.Errorf(dc.Unavailable, "compare", g.cfg.ID.String(), "node %s has made no progress for %v", n, limit))
+	})
+	d, err := g.digestOf(ctx, n, at)
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return d, err
+}
+
+// digestSteps is zero for a node that does not answer, or is older than 0.14.
+func (g *Group) digestSteps(ctx context.Context, n dc.NodeID) uint64 {
+	if n == g.host.cfg.Node {
+		return replica{g}.DigestSteps()
+	}
+	p, _ := g.host.transport.Progress(ctx, n, g.cfg.ID)
+	return p.GetDigestSteps()
 }
 
 func (g *Group) digestOf(ctx context.Context, n dc.NodeID, at dc.Index) (Digest, error) {
@@ -203,7 +255,14 @@ func (c *Compared) first() []byte {
 // report says what was found, loudly if anything is wrong.
 func (c *Compared) report(log *slog.Logger) {
 	if len(c.Differ) == 0 && !c.Undecided {
-		log.Debug("the replicas have the same content", "index", uint64(c.Index))
+		for _, r := range c.Replicas {
+			if r.Err != nil {
+				log.Warn("a replica was not compared", "index", uint64(c.Index), "node", r.Node.String(), "err", r.Err)
+			}
+		}
+		if len(c.Unfinished()) == 0 {
+			log.Debug("the replicas have the same content", "index", uint64(c.Index))
+		}
 		return
 	}
 	for _, r := range c.Replicas {

@@ -73,6 +73,7 @@ type Group struct {
 	light              uint64       // the last index at which the log was found to be within its bytes; the same
 	backoff            backoff
 	holds              holds
+	retention          retention
 	toldCommit         time.Time     // see gatherCommits; guarded by the lane's turn
 	committed          atomic.Uint64 // the highest commit index that a leader has told; see joining.go
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
@@ -143,7 +144,7 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 	if err := g.holdBack(conf); err != nil {
 		return nil, err
 	}
-	if g.raft, err = raft.NewRaft(conf, g.fsm, g.store, g.store, g.snaps, g.lane); err != nil {
+	if g.raft, err = raft.NewRaft(conf, g.fsm, retainingLog{g.store, g}, g.store, g.snaps, g.lane); err != nil {
 		return nil, err
 	}
 	close(g.started)
@@ -467,6 +468,14 @@ func (r replica) Digest(ctx context.Context, index uint64) (*transport.DigestRep
 		return nil, err
 	}
 	return &transport.DigestReply{Rows: d.Rows, Bytes: d.Bytes, Sum: d.Sum}, nil
+}
+
+// DigestSteps is zero if the state machine does not count them.
+func (r replica) DigestSteps() uint64 {
+	if m, ok := r.g.cfg.Machine.(Measured); ok {
+		return m.DigestSteps()
+	}
+	return 0
 }
 
 func (r replica) Rebuild(ctx context.Context, req *transport.RebuildRequest) error {

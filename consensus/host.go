@@ -38,6 +38,9 @@ type HostConfig struct {
 	// Reserve, if set, returns dc.NoSpace when the disk has reached its reserve, and how much of that may be used. The
 	// replicas then lead, and take entries, only where too few others have space. It must be as cheap as Space.
 	Reserve func() (usableBytes uint64, err error)
+	// NearlyFull, if set, tells whether the disk is close to its reserve. Less of the log is then kept for other
+	// replicas. It must be cheap.
+	NearlyFull func() bool
 	// MakeRoom, if set, may free space, and fails if too little is left. It is called before writes, so it must be
 	// cheap.
 	MakeRoom func() error
@@ -75,7 +78,10 @@ type Timing struct {
 	TrailingEntries uint64
 	// A log of more than twice TrailingBytes (default 256 MiB) is cut to that at the next look, however few its entries.
 	TrailingBytes int64
-	// A state that a replica pulls is held at most for HoldLife (default 30 min), and HoldLinger (default 1 min) after the pull.
+	// A comparison gives up on a replica that has made no progress for CompareStall (default 30 min).
+	CompareStall time.Duration
+	// A state that a replica pulls is held for HoldLife (default 30 min) without progress, and at least for HoldLinger
+	// (default 1 min) after the pull.
 	HoldLife, HoldLinger time.Duration
 	StallSilent          time.Duration // a write that takes so long costs leadership; default 2 s
 	StallFatal           time.Duration // and so long ends the process; default 20 s
@@ -93,6 +99,7 @@ func (t Timing) withDefaults() Timing {
 	set(&t.Commit, 3*time.Second)
 	set(&t.Rest, 10*time.Millisecond)
 	set(&t.SnapshotEvery, 30*time.Second)
+	set(&t.CompareStall, 30*time.Minute)
 	set(&t.HoldLife, 30*time.Minute)
 	set(&t.HoldLinger, time.Minute)
 	set(&t.StallSilent, 2*time.Second)
@@ -147,6 +154,9 @@ func NewHost(cfg HostConfig) *Host {
 	}
 	if cfg.MakeRoom == nil {
 		cfg.MakeRoom = func() error { return nil }
+	}
+	if cfg.NearlyFull == nil {
+		cfg.NearlyFull = func() bool { return false }
 	}
 	if cfg.Reserve == nil {
 		cfg.Reserve = func() (uint64, error) { return 0, nil }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"time"
 
 	"missingos/srv/dc"
 )
@@ -45,6 +46,16 @@ type StateMachine interface {
 	// it has got when it fails, also over restarts, and asks for the rest only when it is called again. A crash at any step leaves the old or
 	// the new state, never a mixture.
 	Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) error
+}
+
+// A Measured is a StateMachine that reports its size, and the progress of the work that grows with it.
+type Measured interface {
+	// SizeBytes is about what the state takes on disk.
+	SizeBytes() int64
+	// Restoring returns the entry whose state Restore has in part, or zero, and for how long that has not got further.
+	Restoring() (at dc.Index, stalled time.Duration)
+	// DigestSteps returns a number that grows while a Digest gets further.
+	DigestSteps() uint64
 }
 
 // A Pull says what a replica that pulls wants of a held state.

@@ -36,9 +36,7 @@ func (g *Group) restore(r io.Reader) error {
 		return g.snaps.restored()
 	}
 	p := &puller{g: g, manifest: m, sources: g.sources(m.Source)}
-	err = g.cfg.Machine.Restore(g.ctx, dc.Index(m.Index), p.fetch)
-	p.stop()
-	if err != nil {
+	if err := p.run(); err != nil {
 		g.log.Warn("snapshot is not restored", "index", m.Index, "err", err)
 		return err
 	}
@@ -75,6 +73,22 @@ type puller struct {
 	version uint64 // that the sources are asked to keep
 	end     context.CancelFunc
 	keeping sync.WaitGroup
+}
+
+// run restores the state. What an earlier attempt has left is held from the start, since reading it again takes long.
+func (p *puller) run() error {
+	defer p.stop()
+	if at, _ := p.restoring(); uint64(at) >= p.manifest.Index {
+		p.keep(uint64(at))
+	}
+	return p.g.cfg.Machine.Restore(p.g.ctx, dc.Index(p.manifest.Index), p.fetch)
+}
+
+func (p *puller) restoring() (at dc.Index, stalled time.Duration) {
+	if m, ok := p.g.cfg.Machine.(Measured); ok {
+		return m.Restoring()
+	}
+	return 0, 0
 }
 
 // fetch implements Fetch.
@@ -136,7 +150,9 @@ func (p *puller) keep(version uint64) {
 		p.keeping.Go(func() {
 			for ctx.Err() == nil {
 				again := p.g.host.cfg.Timing.HoldLinger / 3
-				if err := p.g.host.transport.Hold(ctx, n, p.g.cfg.ID, version); err != nil {
+				if _, stalled := p.restoring(); stalled > p.g.host.cfg.Timing.HoldLife {
+					p.g.log.Debug("a stalled transfer lets its state go", "node", n.String(), "index", version)
+				} else if err := p.g.host.transport.Hold(ctx, n, p.g.cfg.ID, version); err != nil {
 					p.g.log.Debug("state is not held", "node", n.String(), "index", version, "err", err)
 					again = min(again, time.Second)
 				}

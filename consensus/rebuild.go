@@ -223,8 +223,7 @@ func (g *Group) refetch(w *wrong, atLeast uint64) error {
 	}
 	from = slices.DeleteFunc(slices.Clone(from), func(n dc.NodeID) bool { return n == g.host.cfg.Node })
 	p := &puller{g: g, manifest: manifest{Version: manifestVersion, Group: g.cfg.ID, Index: atLeast}, sources: from}
-	defer p.stop()
-	return g.cfg.Machine.Restore(g.ctx, dc.Index(atLeast), p.fetch)
+	return p.run()
 }
 
 // condemn tells those who differ from the majority to be rebuilt from those who do not.

@@ -11,23 +11,26 @@ import (
 	"missingos/srv/dc"
 )
 
-// What a replica that pulls is sent is one state, held while later entries are applied. A hold has a bounded life, and lingers after the
-// stream: until then the leader takes no snapshot of its own (see tune), so its log reaches back to what the receiver
-// has, and the receiver does not need another snapshot when it is done with this one.
+// What a replica that pulls is sent is one state, held while later entries are applied. A hold lasts while its transfer
+// advances, and lingers after it. Until then this replica takes no snapshot of its own (see awaitsTransfer), so the
+// receiver does not need another snapshot when it is done with this one.
 const (
 	maxHolds = 8 // of one group; more than it has members
-	// While a state is held, a snapshot is taken only after this many times Timing.SnapshotEntries.
-	heldSnapshotFactor = 64
+	// A hold lingers for its age divided by this, if that is longer, so that a long transfer outlasts a reboot.
+	lingerDivisor = 4
 )
 
-var errHoldOver = errors.New("the state has been held for too long")
+var errHoldOver = errors.New("the transfer of the state has made no progress for too long")
 
 // A hold is a state that is sent, or was just now.
 type hold struct {
-	state HeldState
-	end   time.Time // of its life
-	users int
-	left  time.Time // when the last user left
+	state  HeldState
+	ctx    context.Context // ends before the state is released
+	cancel context.CancelCauseFunc
+	began  time.Time
+	end    time.Time // of its life, unless the transfer advances
+	users  int
+	left   time.Time // when the last user left
 }
 
 // holds are those of one group.
@@ -36,7 +39,8 @@ type holds struct {
 
 	mu     sync.Mutex
 	all    []*hold
-	over   dc.Index // the latest state whose life has ended: it is not held again
+	over   dc.Index  // the latest state whose life has ended: it is not held again
+	asked  time.Time // when a replica that pulls last asked for a state to be held, even one that is not here
 	closed bool
 }
 
@@ -50,6 +54,7 @@ func (s *holds) take(m StateMachine, at, atLeast dc.Index) (*hold, error) {
 	for _, h := range s.all {
 		if at != 0 && h.state.Index() == at {
 			h.users++
+			h.end = time.Now().Add(s.life)
 			return h, nil
 		}
 	}
@@ -72,9 +77,23 @@ func (s *holds) take(m StateMachine, at, atLeast dc.Index) (*hold, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &hold{state: state, end: time.Now().Add(s.life), users: 1}
+	h := &hold{state: state, began: time.Now(), end: time.Now().Add(s.life), users: 1}
+	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	s.all = append(s.all, h)
 	return h, nil
+}
+
+// renew notes that the transfer of h has advanced.
+func (s *holds) renew(h *hold) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h.end = time.Now().Add(s.life)
+}
+
+func (s *holds) noteAsked() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.asked = time.Now()
 }
 
 func (s *holds) give(h *hold) {
@@ -86,24 +105,26 @@ func (s *holds) give(h *hold) {
 }
 
 func (s *holds) dropLocked(h *hold) {
+	h.cancel(nil)
 	h.state.Release()
 	s.all = slices.DeleteFunc(s.all, func(o *hold) bool { return o == h })
 }
 
-// sweep releases what is over and tells whether something is still held.
+// sweep releases what is over and tells whether a transfer still needs the log.
 func (s *holds) sweep(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range slices.Clone(s.all) {
 		over := now.After(h.end)
 		if over {
+			h.cancel(errHoldOver)
 			s.over = max(s.over, h.state.Index())
 		}
-		if over || h.users == 0 && now.Sub(h.left) > s.linger {
+		if over || h.users == 0 && now.Sub(h.left) > max(s.linger, h.left.Sub(h.began)/lingerDivisor) {
 			s.dropLocked(h)
 		}
 	}
-	return len(s.all) > 0
+	return len(s.all) > 0 || now.Sub(s.asked) <= s.linger
 }
 
 func (s *holds) count() int {
@@ -141,17 +162,36 @@ func (g *Group) serve(ctx context.Context, p *transport.PullRequest, out transpo
 		return err
 	}
 	defer g.holds.give(h)
-	ctx, cancel := context.WithDeadlineCause(ctx, h.end, errHoldOver)
+	g.measure()
+	call := ctx
+	ctx, cancel := context.WithCancel(h.ctx)
 	defer cancel()
+	defer context.AfterFunc(call, cancel)()
 	defer context.AfterFunc(g.ctx, cancel)()
 	if err := out.Begin(uint64(h.state.Index())); err != nil {
 		return err
 	}
-	err = h.state.WriteSnapshot(ctx, Pull{Format: p.Format, At: at, After: p.After}, slowWriter{ctx, &g.host.sending, out})
+	w := slowWriter{ctx, &g.host.sending, renewingWriter{&g.holds, h, out}}
+	err = h.state.WriteSnapshot(ctx, Pull{Format: p.Format, At: at, After: p.After}, w)
 	if err != nil && context.Cause(ctx) != nil {
 		err = dc.Errorf(dc.Unavailable, "serve snapshot", g.cfg.ID.String(), "%w", context.Cause(ctx))
 	}
 	return err
+}
+
+// renewingWriter keeps a hold alive while bytes pass. It passes nothing that was read after the state was released.
+type renewingWriter struct {
+	holds *holds
+	hold  *hold
+	out   transport.Sink
+}
+
+func (w renewingWriter) Write(b []byte) (int, error) {
+	if err := context.Cause(w.hold.ctx); err != nil {
+		return 0, err
+	}
+	w.holds.renew(w.hold)
+	return w.out.Write(b)
 }
 
 // keep holds the state after an entry, for a replica that pulls it elsewhere and may come here for the rest.
@@ -159,6 +199,8 @@ func (g *Group) keep(ctx context.Context, at dc.Index) error {
 	if err := g.fsm.wait(ctx, uint64(at)); err != nil {
 		return err
 	}
+	g.measure()
+	g.holds.noteAsked() // after a restart the state is gone, but the log is still of use
 	h, err := g.holds.take(g.cfg.Machine, at, 0)
 	if err == nil {
 		g.holds.give(h)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -44,6 +45,8 @@ type snapshots struct {
 	group dc.GroupID
 	node  dc.NodeID
 
+	latest atomic.Uint64 // the index of current, for those who must not wait for the disk
+
 	mu      sync.Mutex
 	current *snapshotFile
 	pending *sink // installed by the leader, not yet restored
@@ -61,6 +64,7 @@ func openSnapshots(dir string, g dc.GroupID, n dc.NodeID) (*snapshots, error) {
 	if s.current, err = decodeSnapshotFile(b); err != nil {
 		return nil, fmt.Errorf("%s: %w", s.path, err)
 	}
+	s.latest.Store(s.current.Index)
 	return s, nil
 }
 
@@ -126,6 +130,7 @@ func (s *snapshots) publish(f snapshotFile) error {
 		return err
 	}
 	s.current = &f
+	s.latest.Store(f.Index)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"math"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -48,10 +49,7 @@ func (g *Group) suspects(leader dc.NodeID, now time.Time) (silent, crashed bool)
 // tune chooses Raft's settings, and lets held states go whose time is over. It is called by the host's watch only.
 func (g *Group) tune() {
 	t, at := g.host.cfg.Timing, time.Now()
-	now := tuning{leading: g.raft.State() == raft.Leader, held: g.holds.sweep(at)}
-	if now.held && g.host.cfg.space().Full {
-		now.held = false // the log must not fill the disk
-	}
+	now := tuning{leading: g.raft.State() == raft.Leader, held: g.awaitsTransfer(g.holds.sweep(at))}
 	if leader, _ := g.Leader(); !now.leading && leader != 0 {
 		now.urgent, now.crashed = g.suspects(leader, at)
 	} else {
@@ -79,7 +77,7 @@ func (g *Group) tune() {
 		c.SnapshotThreshold, c.TrailingLogs = 1, min(now.cutTo, t.TrailingEntries)
 	}
 	if now.held {
-		c.SnapshotThreshold *= heldSnapshotFactor
+		c.SnapshotThreshold = math.MaxUint64
 	}
 	if err := reload(g.raft, c, g.backoff.scale(t.Lease)); err != nil {
 		g.log.Error("cannot change the Raft timeouts", "err", err)
@@ -116,6 +114,8 @@ func (g *Group) weigh() uint64 {
 	last, bytes := g.raft.LastIndex(), g.host.cfg.Timing.TrailingBytes
 	if space := g.host.cfg.space(); space.Full && !space.Exhausted() {
 		bytes = min(bytes, fullTrailingBytes)
+	} else if g.retention.keeping.Load() && g.tuned.cutTo > 0 {
+		return g.tuned.cutTo // it is long on purpose, and writes wait while it is weighed
 	} else if last == g.light {
 		return 0
 	}

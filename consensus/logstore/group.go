@@ -17,6 +17,7 @@ type group struct {
 
 	first   uint64  // index of entries[0]; meaningless if there are none
 	entries []place // contiguous
+	bytes   int64   // of all entries
 	queued  uint64  // the greatest index that is being written
 
 	state    place // of the newest state record
@@ -47,6 +48,9 @@ func (g *group) Newest(bytes int64) (entries uint64, all bool) {
 		return 0, false
 	}
 	defer g.shared.mu.Unlock()
+	if g.bytes <= bytes {
+		return uint64(len(g.entries)), true
+	}
 	for i := len(g.entries) - 1; i >= 0; i-- {
 		if bytes -= int64(g.entries[i].size); bytes < 0 {
 			return entries, false
@@ -233,6 +237,7 @@ func (g *group) placedLocked(o op, at place) {
 		g.first = o.index
 	}
 	g.entries = append(g.entries, at)
+	g.bytes += int64(at.size)
 	s.useLocked(at)
 	s.cache.put(g, o.log)
 	if g.queued == o.index {
@@ -278,6 +283,7 @@ func (g *group) DeleteRange(first, last uint64) error {
 // cutLocked lets go of entries.
 func (g *group) cutLocked(first, last uint64) {
 	for i := first; i <= last; i++ {
+		g.bytes -= int64(g.entries[i-g.first].size)
 		g.shared.freeLocked(g.entries[i-g.first])
 		g.shared.cache.remove(g, i)
 	}

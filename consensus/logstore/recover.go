@@ -328,6 +328,7 @@ func (r *replayed) finish(s *Shared, g *group) error {
 			return fmt.Errorf("entry %d of %d to %d is missing", i, first, r.last)
 		}
 		g.entries = append(g.entries, at)
+		g.bytes += int64(at.size)
 		s.useLocked(at)
 	}
 	return nil

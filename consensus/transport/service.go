@@ -201,6 +201,9 @@ func (s service) Progress(ctx context.Context, r *ProgressRequest) (*ProgressRep
 	reply := &ProgressReply{
 		Applied: applied, LastIndex: last, Term: l.replica.CurrentTerm(), Incarnation: uint64(l.incarnation()),
 	}
+	if d, ok := l.replica.(interface{ DigestSteps() uint64 }); ok {
+		reply.DigestSteps = d.DigestSteps()
+	}
 	if ranked, ok := l.replica.(Ranked); ok {
 		reply.Unfitness = ranked.Unfitness()
 	}
