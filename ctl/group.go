@@ -7,6 +7,7 @@ import (
 	"io"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"missingos/srv/dcpb"
 )
@@ -33,8 +34,8 @@ func groupCommands() []*Command {
 			Short: "compare the content of a group's replicas now",
 			Long: "Every replica computes a checksum of all its rows at the same log index, and the checksums " +
 				"are compared. The group stays in use meanwhile; the check takes a quarter of a core on each node. " +
-				"A replica that differs from the majority is named, and the exit status is 1. Without GROUP, all " +
-				"groups are checked.\n" +
+				"A replica that differs from the majority or gives no checksum is named, and the exit status is 1. " +
+				"Without GROUP, all groups are checked.\n" +
 				"Leaders run the same check every hour on groups that have changed (dcd run --compare-every).",
 			Example: "dcctl group check kv/0",
 			Run:     runGroupCheck,
@@ -183,7 +184,7 @@ func health(r *dcpb.AdminReplica, name func(uint64) string) string {
 	case g == nil:
 		return r.Health
 	case g.Whole:
-		return "restoring " + bytesText(g.Bytes)
+		return "restoring " + bytesText(g.Bytes) + transferOutlook(g)
 	}
 	s := "receiving " + bytesText(g.Bytes)
 	if g.Size > 0 {
@@ -192,7 +193,19 @@ func health(r *dcpb.AdminReplica, name func(uint64) string) string {
 	if g.From != 0 {
 		s += " from " + name(g.From)
 	}
-	return s
+	return s + transferOutlook(g)
+}
+
+// transferOutlook gives the time left of a transfer, or for how long it has stalled.
+func transferOutlook(g *dcpb.Receiving) string {
+	text := func(ms int64) string { return (time.Duration((ms+999)/1000) * time.Second).String() }
+	switch {
+	case g.StalledMs > 0:
+		return ", no progress for " + text(g.StalledMs)
+	case g.LeftMs > 0:
+		return ", about " + text(g.LeftMs) + " left"
+	}
+	return ""
 }
 
 func dash(s string) string {

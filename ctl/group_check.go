@@ -13,8 +13,13 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// checkTimeout is for all groups together.
+// checkTimeout is the default for `data check`.
 const checkTimeout = 12 * time.Hour
+
+// compareTimeout only replaces adminTimeout. The leader ends a comparison that makes no progress.
+const compareTimeout = 365 * 24 * time.Hour
+
+var errNotCompared = errors.New("not all replicas were compared")
 
 // errReplicasDiffer is the exit status of a check that found something.
 var errReplicasDiffer = errors.New("replicas differ")
@@ -29,7 +34,7 @@ func runGroupCheck(ctx context.Context, env *Env, _ any, args []string) error {
 			return fmt.Errorf("there is no group %s; `dcctl group ls` lists them", a)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 	defer cancel()
 	return env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
 		var found error
@@ -52,6 +57,9 @@ func runGroupCheck(ctx context.Context, env *Env, _ any, args []string) error {
 			}
 			if r.Undecided || slices.ContainsFunc(r.Replicas, func(x *dcpb.AdminComparedReplica) bool { return x.Differs }) {
 				found = errors.Join(found, fmt.Errorf("group %s: %w", g.Name, errReplicasDiffer))
+			}
+			if slices.ContainsFunc(r.Replicas, func(x *dcpb.AdminComparedReplica) bool { return x.Err != "" }) {
+				found = errors.Join(found, fmt.Errorf("group %s: %w", g.Name, errNotCompared))
 			}
 		}
 		return found

@@ -35,6 +35,7 @@ func (ob *observer) replicas(ctx context.Context, o *observation) {
 			continue
 		}
 		ob.checkReplica(o, st)
+		ob.checkReplicaProgress(o, st)
 		if !st.Leading {
 			continue
 		}

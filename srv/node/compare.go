@@ -3,6 +3,8 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
 	"time"
 
 	"missingos/consensus"
@@ -14,7 +16,7 @@ import (
 
 const (
 	defaultCompareEvery = time.Hour
-	compareTimeout      = 30 * time.Minute // of one group
+	compareRetries      = 12               // of an unfinished comparison, in a period
 	compareLook         = 64               // looks for groups that are due, in a period
 	compareAgain        = 10 * time.Second // after replicas were found to differ: are they right now?
 	compareHops         = 4                // leaders asked for one comparison
@@ -22,7 +24,7 @@ const (
 	comparePause = 200 * time.Millisecond // before the leader is looked for again
 )
 
-// compare has the groups that this node leads compare their replicas' content, one group at a time, as long as there is something new to compare.
+// compare has the groups that this node leads compare their replicas' content, as long as there is something new to compare.
 func (n *Node) compare(ctx context.Context) {
 	period := n.cfg.CompareEvery
 	switch {
@@ -31,35 +33,51 @@ func (n *Node) compare(ctx context.Context) {
 	case period == 0:
 		period = defaultCompareEvery
 	}
-	every(ctx, min(max(period/compareLook, time.Millisecond), compareAgain), func() {
+	up := func(id dc.NodeID) bool { return !n.directory.isDown(id) }
+	everyBySize(ctx, min(max(period/compareLook, time.Millisecond), compareAgain), func(large bool) {
 		for _, m := range n.replicas.all() {
-			if !m.comparisonDue(period) {
+			if !m.comparisonDue(period, up) || m.shard.Stats().Large() != large {
 				continue
 			}
-			once, cancel := context.WithTimeout(ctx, compareTimeout)
-			if _, err := m.group.Compare(once); err != nil && ctx.Err() == nil {
+			if _, err := m.group.Compare(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, dc.Busy) {
 				n.log.Info("cannot compare the replicas", "group", m.id.String(), "err", err)
 			}
-			cancel()
 		}
 	})
 }
 
-// comparisonDue tells whether this replica leads and the last comparison, or the beginning of the replica, is a period ago and something was written
-// since.
-func (m *member) comparisonDue(period time.Duration) bool {
+// everyBySize runs one loop for the large replicas and one for the others, which would otherwise wait for hours.
+func everyBySize(ctx context.Context, period time.Duration, fn func(large bool)) {
+	var wg sync.WaitGroup
+	wg.Go(func() { every(ctx, period, func() { fn(true) }) })
+	every(ctx, period, func() { fn(false) })
+	wg.Wait()
+}
+
+// comparisonDue tells whether this replica leads, has rested since its last comparison or its start, and has something
+// to compare.
+func (m *member) comparisonDue(period time.Duration, up func(dc.NodeID) bool) bool {
 	if !m.group.IsLeader() {
 		return false
 	}
-	last, index := m.opened, dc.Index(0)
-	if c := m.group.Compared(); c != nil {
-		last, index = c.At, c.Through
-		if len(c.Differ) > 0 {
-			return time.Since(last) >= min(period, compareAgain)
-		}
+	c := m.group.Compared()
+	if c == nil {
+		c = &consensus.Compared{At: m.opened}
 	}
-	// Groups begin at different times, by their number.
-	return time.Since(last) >= period+period*time.Duration(m.id%compareLook)/compareLook/8 && m.group.Status().Applied > index
+	period += period * time.Duration(m.id%compareLook) / compareLook / 8 // groups begin at different times
+	rest, evenIdle := restAfter(c, period, up)
+	return time.Since(c.At) >= c.Took+rest && (evenIdle || m.group.Status().Applied > c.Through)
+}
+
+// restAfter returns the time from the end of a comparison to the next, and whether that is due without any write.
+func restAfter(c *consensus.Compared, period time.Duration, up func(dc.NodeID) bool) (_ time.Duration, evenIdle bool) {
+	switch {
+	case len(c.Differ) > 0:
+		return min(period, compareAgain), true
+	case slices.ContainsFunc(c.Unfinished(), up):
+		return max(period/compareRetries, c.Took), true
+	}
+	return max(period, c.Took), false
 }
 
 // compareOn has the leader of a group compare, wherever it is. If the group has none or loses it, the next one is asked,

@@ -118,7 +118,7 @@ func (v replicasView) Status() []tree.ReplicaStatus {
 		s := tree.ReplicaStatus{
 			Group: m.id, Name: rec.GetName(), Kind: m.kind.Name, Nodes: v.n.directory.Replicas(m.id),
 			Want: int(rec.GetWant()), Leader: st.Leader, Leading: st.Leading, Term: st.Term, Commit: st.Commit,
-			Applied: st.Applied, Rebuilding: m.group.Rebuilding() != "",
+			Applied: st.Applied, Rebuilding: m.group.Rebuilding() != "", TransferStalled: m.shard.Transfer().Stalled,
 		}
 		if st.Leader == 0 {
 			s.NoQuorumSince = v.n.quorums.lostSince(m.id)
@@ -130,7 +130,7 @@ func (v replicasView) Status() []tree.ReplicaStatus {
 			}
 		}
 		if c := m.group.Compared(); c != nil && st.Leading {
-			s.Differing = c.Differ
+			s.Differing, s.Uncompared = c.Differ, c.Unfinished()
 		}
 		all = append(all, s)
 	}

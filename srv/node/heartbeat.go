@@ -108,6 +108,11 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 	}
 	if r, ok := m.shard.Receiving(); ok {
 		s.Receiving = &dcpb.Receiving{From: uint64(st.PullingFrom), Index: uint64(r.Index), Bytes: r.Bytes, Size: r.Size, Whole: r.Whole}
+		if t := m.shard.Transfer(); t.Stalled >= time.Minute {
+			s.Receiving.StalledMs = t.Stalled.Milliseconds()
+		} else {
+			s.Receiving.LeftMs = t.Left.Milliseconds()
+		}
 	}
 	s.Rebuilding = m.group.Rebuilding() != ""
 	if st.Leading {
@@ -119,7 +124,9 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 		}
 		s.Members = reportedMembers(st)
 		if c := m.group.Compared(); c != nil {
-			s.ComparedMs = c.At.UnixMilli()
+			if len(c.Unfinished()) == 0 {
+				s.ComparedMs = c.At.UnixMilli()
+			}
 			for _, n := range c.Differ {
 				s.Differ = append(s.Differ, uint64(n))
 			}

@@ -199,7 +199,7 @@ func (n *Node) open() (net.Listener, error) {
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),
 		Dial:  func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
-		Spans: n.spans, Mapped: g.mapped, Format012: n.directory.allowsIncarnations,
+		Spans: n.spans, Mapped: g.mapped, Format012: n.directory.allowsIncarnations, NearlyFull: n.space.isNearlyFull,
 		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
 		Reserve: n.space.checkReserve, MakeRoom: n.space.makeRoom,
 	})

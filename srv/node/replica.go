@@ -151,6 +151,7 @@ type stateMachine struct {
 
 var (
 	_ consensus.StateMachine = stateMachine{}
+	_ consensus.Measured     = stateMachine{}
 	_ consensus.Digester     = stateMachine{}
 )
 
@@ -180,6 +181,18 @@ func (s stateMachine) Clock() int64 { return s.shard.Clock() }
 func (s stateMachine) Digest(ctx context.Context, at dc.Index) (consensus.Digest, error) {
 	d, err := s.shard.Digest(ctx, at)
 	return consensus.Digest{Index: at, Rows: d.Rows, Bytes: d.Bytes, Sum: d.Sum[:]}, err
+}
+
+// DigestSteps implements consensus.Measured.
+func (s stateMachine) DigestSteps() uint64 { return s.shard.DigestSteps() }
+
+// SizeBytes implements consensus.Measured.
+func (s stateMachine) SizeBytes() int64 { return s.shard.Stats().DiskBytes }
+
+// Restoring implements consensus.Measured.
+func (s stateMachine) Restoring() (at dc.Index, stalled time.Duration) {
+	t := s.shard.Transfer()
+	return t.Index, t.Stalled
 }
 
 // SetAside keeps the state that the next Restore replaces.

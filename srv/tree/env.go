@@ -212,7 +212,9 @@ type ReplicaStatus struct {
 	Term            dc.Term
 	Commit, Applied dc.Index
 	Rebuilding      bool
-	Differing       []dc.NodeID // on the leader: the replicas whose content was wrong at the last comparison
+	Differing       []dc.NodeID   // on the leader: the replicas whose content was wrong at the last comparison
+	Uncompared      []dc.NodeID   // on the leader: the replicas that did not finish the last comparison
+	TransferStalled time.Duration // for how long a transfer of the state to this replica has made no progress
 	// NoQuorumSince is since when the group has had no leader. It is zero if it has one, and during an ordinary
 	// election or start.
 	NoQuorumSince time.Time
