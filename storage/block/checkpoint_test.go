@@ -319,3 +319,21 @@ func TestALackOfDescriptorsIsNoDamage(t *testing.T) {
 	wantKind(t, err, dc.Unavailable)
 	check(t, s.Verify(id))
 }
+
+func TestABlockThatWasDeletedJustBeforeACrashCanBePutAgain(t *testing.T) {
+	for _, disks := range [][]string{nil, {t.TempDir()}} {
+		cfg := unsynced(Config{Dir: t.TempDir() + "/blocks", ReserveBytes: 1})
+		s, data := open(t, cfg), []byte("again")
+		id := mustPut(t, s, data)
+		check(t, s.checkpoint(false))
+		check(t, s.Delete([]file.BlockID{id}))
+		kill(s)
+		set, err := OpenSet(SetConfig{Config: cfg, Disks: disks})
+		check(t, err)
+		check(t, set.PutOwn(id, 1, data, nil))
+		if err := set.Verify(id); err != nil {
+			t.Errorf("with %d further disks: %v", len(disks), err)
+		}
+		check(t, set.Close())
+	}
+}

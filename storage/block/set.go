@@ -243,7 +243,10 @@ func (s *Set) PutBlock(b file.BlockPut) error {
 		return s.home.PutBlock(b)
 	}
 	if _, here := s.Size(b.Block); here && !b.Replace {
-		return nil
+		// After a crash an index may list a deleted block, until its header is read.
+		if _, err := s.Read(b.Block, 0, make([]byte, 1)); !errors.Is(err, dc.NotFound) {
+			return nil
+		}
 	}
 	_, err := s.place(b)
 	if b.Replace { // the damaged copy may be on another disk

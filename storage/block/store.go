@@ -223,6 +223,9 @@ func (s *Store) PutBlock(b file.BlockPut) error {
 			data, h.table, h.compressed = small, table, uint32(len(small))
 		}
 	}
+	if !replace {
+		s.Info(id) // after a crash the index may list a deleted block, until its header is read
+	}
 	seg, err := s.reserve(op, &h, replace)
 	if err != nil || seg == nil {
 		return err
