@@ -18,7 +18,7 @@ const (
 	checkpointRetry = time.Minute
 
 	// INDEX is rewritten when there has been one change for so many blocks, which bounds the journal.
-	blocksPerChange = 8
+	blocksPerChange = 16
 	leastChanges    = 4096
 	// It is also rewritten after so many times its size in new blocks, which bounds a scan without the journal.
 	dataPerIndex = 400

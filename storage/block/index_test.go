@@ -48,7 +48,8 @@ func TestTheIndexActsAsASortedMapAndItsSnapshotsDoNotChange(t *testing.T) {
 		after := anyID()
 		want = slices.DeleteFunc(want, func(e entry) bool { return e.id.Compare(after) <= 0 })
 		same := func(id file.BlockID, e entry) bool { return id == e.id }
-		if got := mergeIDs(300, x.after(after), x.after(after)); !slices.EqualFunc(got, want[:min(300, len(want))], same) {
+		got := mergeIDs(300, x.after(after), x.after(after))
+		if !slices.EqualFunc(got, want[:min(300, len(want))], same) {
 			t.Fatalf("wrong page after %v", after)
 		}
 	}

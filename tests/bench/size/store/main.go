@@ -2,11 +2,13 @@
 //
 // The store, its index and the number of its segments are real, but the blocks that it starts with are holes. New
 // blocks then replace random old ones until the store has rewritten its index, which is one whole cycle of its upkeep.
-// They hold zeros and are compressed, so that the full size needs only 6 GB in $TMPDIR.
+// They compress to one page each, so that the full size needs only 4 GB in $TMPDIR.
 package main
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"flag"
 	"fmt"
 	"os"
@@ -107,13 +109,24 @@ func writeOneCycle(s *block.Store, dir string, blocks int) float64 {
 		check(must(os.OpenFile(path, os.O_CREATE, 0o600)).Close())
 		check(os.Link(path, path+".old"))
 	}
-	data, puts := make([]byte, putBytes), 0
+	data, puts := compressible(), 0
 	sums := file.Sum(0, data)
 	for old := stat("INDEX.old"); os.SameFile(old, stat("INDEX")); puts++ {
 		check(s.PutOwn(idOf(blocks+puts), 1, data, sums))
 		check(s.Delete([]file.BlockID{idOf(scatter(puts, blocks))}))
 	}
 	return float64(stat("INDEX").Size()+stat("JOURNAL.old").Size()) / (float64(puts) * putBytes)
+}
+
+// compressible returns a block of numbered repetitions, which decode much faster than one long run.
+func compressible() []byte {
+	piece := make([]byte, dc.KiB)
+	must(rand.Read(piece))
+	data := bytes.Repeat(piece, putBytes/len(piece))
+	for i := range putBytes / len(piece) {
+		data[i*len(piece)] = byte(i)
+	}
+	return data
 }
 
 func heapBytes() float64 {
