@@ -331,7 +331,7 @@ const (
 	MaxXattrBytes   = 64 * dc.KiB // one extended attribute's value
 	MaxXattrsBytes  = 64 * dc.KiB // all names of one inode, as listxattr answers them
 	MaxACLEntries   = 512         // entries of one access control list
-	MaxLinks        = 65000       // hard links of a file, subdirectories of a directory
+	MaxLinks        = 65000       // hard links of a file
 	MaxFileBytes    = 1 << 60     // a file's size
 	PruneNames      = 128         // names that one command removes from a tree
 	ForeseenNames   = 1024        // names of a tree whose removal is checked before it begins

@@ -51,7 +51,10 @@ func (m *Meter) busy(devices map[uint64]bool, stats []blockdevice.Diskstats, now
 			sum, known = sum+float64(s.IOsTotalTicks-was)/elapsedMs, known+1
 		}
 	}
-	return sum / max(known, 1)
+	if known == 0 {
+		return 1
+	}
+	return sum / known
 }
 
 // linkRate is 0 for a virtual interface, which has no speed or -1.

@@ -23,7 +23,7 @@ const (
 // A Load describes a node over the last interval.
 type Load struct {
 	Disks    int     // that take blocks
-	Busy     float64 // the mean part of the time for which they had a request; 0 if it is not known
+	Busy     float64 // the mean part of the time for which they had a request; 1 if it is not known
 	LinkRate int64   // bytes a second; 0 if it is not known
 }
 

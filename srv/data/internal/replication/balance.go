@@ -41,16 +41,51 @@ type cursor struct {
 	found, exhausted bool
 }
 
+// A balancer is what one round leaves for the next.
+type balancer struct {
+	cursors map[dc.NodeID]*cursor
+	unfit   map[dc.NodeID]bool // emptier nodes for which no block was found, as when their zone has a copy of each
+	unfitAt time.Time
+	unfitIn *memberView
+	// minDone is what the count of copies has reached if the last round has moved anything.
+	minDone uint64
+}
+
+// begin starts a run. The search for blocks is long, so unfit nodes are tried again only hourly, or with other members.
+func (b *balancer) begin(members *memberView) {
+	if b.unfitIn != members || time.Since(b.unfitAt) > roundEvery {
+		b.unfit, b.unfitIn = map[dc.NodeID]bool{}, members
+	}
+	b.minDone = 0
+	b.reopen()
+}
+
+// reopen has exhausted cursors go on, and tells whether there were any.
+func (b *balancer) reopen() (some bool) {
+	for _, at := range b.cursors {
+		some, at.exhausted = some || at.exhausted, false
+		at.found = !at.after.IsZero() // the rest of this pass proves nothing
+	}
+	return some
+}
+
 // balance queues blocks of the fuller nodes for the emptier ones. It goes by what the rows say, kept up to date move by
 // move, because what the stores say lags behind. It tells whether to call it again at once.
 func (c *Manager) balance(ctx context.Context) bool {
-	began := c.balancing.Load()
+	b, began := &c.balancer, c.balancing.Load()
 	if !began {
-		c.cursors = map[dc.NodeID]*cursor{}
+		b.begin(c.view.Load())
 	}
 	c.mu.Lock()
 	givers, takers, spread := c.quotas()
-	if spread < balanceEnd || !began && spread < balanceBegin || c.cfg.Allowed() != nil {
+	if spread < balanceEnd && b.reopen() { // other nodes may be able to take what these could not
+		for _, q := range takers {
+			b.unfit[q.node], b.unfitAt = true, time.Now()
+		}
+		givers, takers, spread = c.quotas()
+	}
+	done := c.status.done
+	if spread < balanceEnd || !began && spread < balanceBegin || done < b.minDone || c.cfg.Allowed() != nil {
 		c.mu.Unlock()
 		c.balancing.Store(false)
 		return false
@@ -66,10 +101,11 @@ func (c *Manager) balance(ctx context.Context) bool {
 		c.log.Info("blocks move from the fullest nodes to the emptiest", "from", len(givers), "to", len(takers))
 	}
 	c.balancing.Store(true)
-	moves, err := c.chooseMoves(givers, takers)
+	moves, err := c.chooseMoves(ctx, givers, takers)
 	if err == nil && len(moves) == 0 {
-		return retry.Sleep(ctx, scanBetween)
+		return true
 	}
+	b.minDone = done + 1
 	if err != nil || c.queueMoves(ctx, moves) == 0 {
 		c.balancing.Store(false)
 	}
@@ -90,18 +126,18 @@ func (c *Manager) quotas() (givers, takers []quota, spread float64) {
 	c.unbalanced = 0
 	for _, q := range all {
 		q.bytes = int64((q.share - mean) * float64(c.nodes[q.node].Used+c.nodes[q.node].Free) / c.parts())
-		if at := c.cursors[q.node]; q.bytes > 0 && (at == nil || !at.exhausted) {
+		if at := c.balancer.cursors[q.node]; q.bytes > 0 && (at == nil || !at.exhausted) {
 			givers = append(givers, q)
-		} else if q.bytes < 0 && c.room(q.node, 0) {
+		} else if q.bytes < 0 && c.room(q.node, 0) && !c.balancer.unfit[q.node] {
 			c.unbalanced -= q.bytes
 			q.bytes = min(-q.bytes, max(balanceLeast, balanceSeconds*c.nodeRate(q.node)))
 			takers = append(takers, q)
 		}
 	}
-	if len(givers) == 0 || len(takers) == 0 {
-		return nil, nil, 0
-	}
 	givers, takers = farthest(givers, mean), farthest(takers, mean)
+	if len(givers) == 0 || len(takers) == 0 {
+		return givers, takers, 0
+	}
 	var taken int64
 	for _, q := range takers {
 		taken += q.bytes
@@ -113,6 +149,9 @@ func (c *Manager) quotas() (givers, takers []quota, spread float64) {
 }
 
 func farthest(side []quota, mean float64) []quota {
+	if len(side) == 0 {
+		return nil
+	}
 	distance := func(q quota) float64 { return max(q.share-mean, mean-q.share) }
 	slices.SortFunc(side, func(a, b quota) int { return cmp.Compare(distance(b), distance(a)) })
 	least := distance(side[0]) / 2
@@ -120,10 +159,10 @@ func farthest(side []quota, mean float64) []quota {
 }
 
 // chooseMoves picks blocks by their rows, without asking any node.
-func (c *Manager) chooseMoves(givers, takers []quota) (moves []held, _ error) {
+func (c *Manager) chooseMoves(ctx context.Context, givers, takers []quota) (moves []held, _ error) {
 	for _, from := range givers {
-		at := cmp.Or(c.cursors[from.node], &cursor{})
-		c.cursors[from.node] = at
+		at := cmp.Or(c.balancer.cursors[from.node], &cursor{})
+		c.balancer.cursors[from.node] = at
 		hasRoom := func(q quota) bool { return q.bytes >= dc.MaxBlockBytes }
 		for range balancePages {
 			// Once something moves, a small rest of a quota is not worth a search.
@@ -134,6 +173,9 @@ func (c *Manager) chooseMoves(givers, takers []quota) (moves []held, _ error) {
 			if len(ids) == 0 {
 				*at = cursor{exhausted: !at.found && len(moves) == 0}
 				break
+			}
+			if !retry.Sleep(ctx, scanBetween) {
+				return nil, ctx.Err()
 			}
 			page, err := c.rows(file.BlockID{}, ids, len(ids))
 			if err != nil {

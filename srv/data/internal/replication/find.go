@@ -97,7 +97,7 @@ func (c *Manager) repeat(ctx context.Context, woken <-chan struct{}, step func()
 // advance queues what the next page of a walk needs, and tells whether there was one.
 func (c *Manager) advance(ctx context.Context, w *walk) bool {
 	c.mu.Lock()
-	full := c.queue[w.class].blocks > maxQueued-scanPage
+	full := c.queue[w.class].blocks > maxQueued-scanPage || w.loss && c.queue[classLast].blocks > maxQueued-scanPage
 	c.mu.Unlock()
 	if full {
 		return false
@@ -118,7 +118,10 @@ func (c *Manager) advance(ctx context.Context, w *walk) bool {
 		page, err = c.inspect(ctx, members, look)
 	}
 	if err != nil {
-		c.say("cannot check the blocks of " + w.node.String() + ": " + err.Error())
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.status.failedAt = time.Now()
+		c.sayLocked("cannot check the blocks of " + w.node.String() + ": " + err.Error())
 		return false
 	}
 	if len(ids) > 0 {

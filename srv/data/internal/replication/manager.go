@@ -109,8 +109,8 @@ type Manager struct {
 
 	wakeChecker, wakeFinder, wakeScanner, wakeWorker chan struct{}
 
-	polled    map[dc.NodeID]bool    // nodes that are asked for their space; only watch uses it
-	cursors   map[dc.NodeID]*cursor // where the search for blocks to move goes on; only scan uses it
+	polled    map[dc.NodeID]bool // nodes that are asked for their space; only watch uses it
+	balancer  balancer           // only scan uses it
 	balancing atomic.Bool
 	changes   atomic.Uint64 // how often a block was added, deleted or moved
 
@@ -182,6 +182,7 @@ func New(cfg Config, r replica.Replica, propose Proposer, log *slog.Logger) *Man
 		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
 		retry:    retryFirst,
 		status:   counts{copies: map[copyCount]uint64{}, recentAt: time.Now(), advancedAt: time.Now()},
+		balancer: balancer{cursors: map[dc.NodeID]*cursor{}},
 		searches: searches{byNode: map[dc.NodeID]*search{}},
 	}
 	c.view.Store(&memberView{})

@@ -237,8 +237,7 @@ func (c *Manager) finishLocked(b *batch, outcomes []outcome, failed int) {
 			}
 		case o == taskOutdated || e.again && t.class == classBalance:
 			c.noteLocked(t.block, 0)
-		case t.class == classBalance:
-			c.balancing.Store(false) // until the next look at the balance
+		case t.class == classBalance: // another block will do
 		case o == taskMisplaced && len(e.excluded) < maxExcluded:
 			e.excluded = append(e.excluded, b.target)
 			c.enqueue(e.held)
