@@ -3,9 +3,12 @@ package block
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/retry"
@@ -66,7 +69,7 @@ func (s *Store) keepIndex(ctx context.Context, wake <-chan struct{}) {
 		if due, rewrite := s.checkpointDue(); due {
 			if err := s.checkpoint(rewrite); err != nil {
 				s.cfg.Log.Warn("cannot write the block checkpoint", "dir", s.cfg.Dir, "err", err)
-				retry.Sleep(ctx, checkpointRetry)
+				s.backOff(ctx)
 			}
 		}
 		if s.freeGaps() {
@@ -75,6 +78,16 @@ func (s *Store) keepIndex(ctx context.Context, wake <-chan struct{}) {
 		select {
 		case <-ctx.Done():
 		case <-wake:
+		}
+	}
+}
+
+// backOff waits after a failed checkpoint. It frees gaps meanwhile, since the next one may need their space.
+func (s *Store) backOff(ctx context.Context) {
+	until := time.Now().Add(checkpointRetry)
+	for ctx.Err() == nil && time.Now().Before(until) {
+		if !s.freeGaps() {
+			retry.Sleep(ctx, time.Until(until))
 		}
 	}
 }
@@ -125,11 +138,16 @@ func (s *Store) checkpoint(rewrite bool) error {
 	for _, seg := range c.emptied {
 		err = errors.Join(err, seg.f.remove())
 	}
-	if err = errors.Join(err, s.journalCut(c)); err != nil || !rewrite {
-		return err
+	journalErr := s.journalCut(c)
+	if err != nil || !rewrite {
+		return errors.Join(err, journalErr)
 	}
 	if err := s.writeIndex(c); err != nil {
-		return err
+		return errors.Join(err, journalErr)
+	}
+	if journalErr != nil {
+		s.cfg.Log.Warn("cannot write the block journal", "dir", s.cfg.Dir, "err", journalErr)
+		s.dropChanges(c)
 	}
 	s.unfreed = unfreed{index: c.index, ends: c.ends}
 	s.mu.Lock()
@@ -153,6 +171,12 @@ func (s *Store) journalCut(c cut) error {
 		return err
 	}
 	s.storedEnds = c.ends
+	s.dropChanges(c)
+	return nil
+}
+
+// dropChanges forgets the changes of a cut that has been stored.
+func (s *Store) dropChanges(c cut) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.changes = append([]entry(nil), s.changes[len(c.changes):]...)
@@ -161,16 +185,18 @@ func (s *Store) journalCut(c cut) error {
 	if slices.ContainsFunc(s.changes, func(e entry) bool { return e.place == place{} }) {
 		s.deletedAt = time.Now()
 	}
-	return nil
 }
 
 // writeIndex durably replaces INDEX, and empties the journal.
 func (s *Store) writeIndex(c cut) error {
-	const tmp = checkpointName + ".tmp"
 	dir := s.files.dir
-	f, err := dir.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := dir.OpenFile(checkpointTemp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
+	}
+	if need := entryBytes*int64(c.index.count) + segmentEndBytes*int64(len(c.ends)); need > s.cfg.available(f) {
+		err := fmt.Errorf("%s needs %d bytes: %w", checkpointName, need, unix.ENOSPC)
+		return errors.Join(err, f.Close(), dir.Remove(checkpointTemp))
 	}
 	// Each piece is synced, so that the disk never has much of it queued ahead of a read.
 	sum, err := encodeIndex(s.salt, c.index, c.ends, func(b []byte) error {
@@ -178,10 +204,10 @@ func (s *Store) writeIndex(c cut) error {
 		return errors.Join(err, s.cfg.fsync(f))
 	})
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = dir.Rename(tmp, checkpointName)
+		err = dir.Rename(checkpointTemp, checkpointName)
 	}
 	if err != nil {
-		return errors.Join(err, dir.Remove(tmp))
+		return errors.Join(err, dir.Remove(checkpointTemp))
 	}
 	s.journal, s.storedEnds = emptyJournal(s.salt, sum), c.ends
 	if err := s.syncDir(); err != nil {
@@ -200,7 +226,8 @@ func (s *Store) syncDir() error {
 }
 
 // loadCheckpoint fills the index from INDEX and the journal, and notes how far they have taken each segment in.
-func (s *Store) loadCheckpoint() {
+func (s *Store) loadCheckpoint() error {
+	_ = s.files.dir.Remove(checkpointTemp) // one that a crash left may have filled the disk
 	var found indexFile
 	f, err := s.files.dir.Open(checkpointName)
 	if err == nil {
@@ -210,6 +237,10 @@ func (s *Store) loadCheckpoint() {
 	damaged := err != nil && !errors.Is(err, os.ErrNotExist)
 	if damaged {
 		s.cfg.Log.Warn("block checkpoint is unusable: scanning everything", "dir", s.cfg.Dir, "err", err)
+		// The scan can shorten segments, so the file would be wrong if it became readable again.
+		if err := errors.Join(s.files.dir.Remove(checkpointName), s.syncDir()); err != nil {
+			return err
+		}
 	}
 	if err != nil {
 		found = indexFile{index: &index{}, ends: segmentEnds{}}
@@ -221,4 +252,5 @@ func (s *Store) loadCheckpoint() {
 	if s.journal.offset == 0 && !s.badIndex && len(found.ends) > 0 && s.syncDir() == nil {
 		s.unfreed = unfreed{index: s.index.snapshot(), ends: found.ends}
 	}
+	return nil
 }

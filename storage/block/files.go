@@ -3,6 +3,7 @@ package block
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"sync"
@@ -157,6 +158,18 @@ func (f *segmentFile) control(do func(fd int) error) error {
 	}
 	defer f.release()
 	return onFile(file, do)
+}
+
+// availableBytes returns how much this process can still write to the filesystem of f, or the maximum if unknown.
+func availableBytes(f *os.File) int64 {
+	var st unix.Statfs_t
+	if onFile(f, func(fd int) error { return unix.Fstatfs(fd, &st) }) != nil || st.Blocks == 0 {
+		return math.MaxInt64
+	}
+	if os.Geteuid() == 0 {
+		return int64(st.Bfree) * st.Bsize
+	}
+	return int64(st.Bavail) * st.Bsize
 }
 
 // outOfDescriptors tells an error that says nothing about the file.

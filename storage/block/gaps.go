@@ -48,17 +48,23 @@ func (s *Store) freeGaps() bool {
 	return true
 }
 
+// findGaps leaves out the end of the highest segment. An older release that cannot read INDEX would cut a hole there
+// off, and write records where INDEX says that there are none.
 func findGaps(x *index, ends segmentEnds) (gaps []gap) {
 	type pages struct{ from, to uint32 }
 	records := make(map[uint32][]pages, len(ends))
 	for e := range x.all() {
 		records[e.segment] = append(records[e.segment], pages{e.page, e.page + uint32(e.room()/align)})
 	}
+	var highest uint32
+	for n := range ends {
+		highest = max(highest, n)
+	}
 	for n, end := range ends {
 		at, last := uint32(0), uint32(end/align)
 		slices.SortFunc(records[n], func(a, b pages) int { return cmp.Compare(a.from, b.from) })
 		for _, r := range append(records[n], pages{last, last}) {
-			if to := min(r.from, last); at < to {
+			if to := min(r.from, last); at < to && (n != highest || to < last) {
 				gaps = append(gaps, gap{n, at, to})
 			}
 			at = max(at, r.to)

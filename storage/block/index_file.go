@@ -16,6 +16,7 @@ import (
 // and write the same format, but write the entries in any order.
 const (
 	checkpointName       = "INDEX"
+	checkpointTemp       = "INDEX.tmp"
 	checkpointMark       = 0x58494344 // "DCIX": entries lack shape.compressed
 	checkpointCompressed = 0x32494344 // "DCI2"
 

@@ -33,7 +33,9 @@ func (s *Store) load() error {
 	if err := s.readIdentity(); err != nil {
 		return err
 	}
-	s.loadCheckpoint()
+	if err := s.loadCheckpoint(); err != nil {
+		return err
+	}
 	if err := s.countBoot(); err != nil {
 		return err
 	}
@@ -216,6 +218,7 @@ func (s *Store) takeStock() error {
 			continue
 		}
 		seg.blocks++
+		seg.end = max(seg.end, e.offset()+e.room()) // the scan may have cut off a damaged record that is listed
 		s.bytes += e.room()
 	}
 	for _, e := range gone {

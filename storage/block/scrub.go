@@ -32,15 +32,15 @@ func (p place) position() position { return position(p.segment)<<32 | position(p
 func (p position) segment() uint32 { return uint32(p >> 32) }
 
 // Scrub reads every block once, in the order of the disk, at a pace that makes it last for period. It begins about
-// where the last call stopped, also before a restart, and wraps around. It calls bad for each damaged block, and stops
-// if that fails.
+// where the last call stopped, also before a restart, and wraps around. It calls bad for each damaged block. If that
+// fails, it goes on, and returns the first such error at the end.
 func (s *Store) Scrub(ctx context.Context, period time.Duration, bad func(file.BlockID) error) error {
 	return (&device{home: true, store: s}).scrub(ctx, period, bad)
 }
 
 // Scrub is [Store.Scrub] of all working disks at once, so calls of bad can overlap. The loss of a disk is no error.
 func (s *Set) Scrub(ctx context.Context, period time.Duration, bad func(file.BlockID) error) error {
-	all, ctx := errgroup.WithContext(ctx)
+	var all errgroup.Group
 	for _, k := range s.list() {
 		if d := k.working(); d != nil {
 			all.Go(func() error {
@@ -57,10 +57,11 @@ func (s *Set) Scrub(ctx context.Context, period time.Duration, bad func(file.Blo
 // A scrubber is one pass over one disk.
 type scrubber struct {
 	*device
-	bad     func(file.BlockID) error
-	perByte float64       // nanoseconds
-	owed    time.Duration // how far it is ahead of its pace
-	savedAt time.Time
+	bad      func(file.BlockID) error
+	perByte  float64       // nanoseconds
+	owed     time.Duration // how far it is ahead of its pace
+	savedAt  time.Time
+	firstErr error // of a block that could not be checked or reported
 }
 
 func (d *device) scrub(ctx context.Context, period time.Duration, bad func(file.BlockID) error) error {
@@ -76,7 +77,10 @@ func (d *device) scrub(ctx context.Context, period time.Duration, bad func(file.
 	if err := p.verifyRange(ctx, start, end); err != nil {
 		return err
 	}
-	return p.verifyRange(ctx, 0, start)
+	if err := p.verifyRange(ctx, 0, start); err != nil {
+		return err
+	}
+	return p.firstErr
 }
 
 func (p *scrubber) verifyRange(ctx context.Context, from, to position) error {
@@ -101,10 +105,10 @@ func (p *scrubber) verify(ctx context.Context, e entry) error {
 		return nil
 	case errors.Is(err, dc.Corrupt):
 		err = p.bad(e.id)
-	}
-	if err != nil {
+	case err != nil && p.failure() != nil:
 		return err
 	}
+	p.firstErr = cmp.Or(p.firstErr, err)
 	p.owed += time.Duration(p.perByte*float64(e.room())) - time.Since(began)
 	if time.Since(p.savedAt)+max(p.owed, 0) >= scrubSaveEvery {
 		_ = p.do(patientCall, func() error { return p.store.saveScrub(e.position() + 1) }) // a full disk is scrubbed too

@@ -243,9 +243,10 @@ func (s *Set) PutBlock(b file.BlockPut) error {
 		return s.home.PutBlock(b)
 	}
 	if _, here := s.Size(b.Block); here && !b.Replace {
-		// After a crash an index may list a deleted block, until its header is read.
-		if _, err := s.Read(b.Block, 0, make([]byte, 1)); !errors.Is(err, dc.NotFound) {
-			return nil
+		// After a crash an index may list a deleted block.
+		err := s.Verify(b.Block)
+		if b.Replace = errors.Is(err, dc.Corrupt); !b.Replace && !errors.Is(err, dc.NotFound) {
+			return err
 		}
 	}
 	_, err := s.place(b)

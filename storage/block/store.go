@@ -44,6 +44,9 @@ type Config struct {
 	fdatasync func(fd int) error   // of segments; tests watch it
 	fsync     func(*os.File) error // of the index files and the directory
 	maxOpen   int                  // replaces maxOpenSegments
+	available func(*os.File) int64 // replaces availableBytes
+
+	writeMark func(*segmentFile, []byte, int64) (int, error) // of a deletion
 }
 
 // Stats tells what a store holds and what it has room for.
@@ -145,6 +148,12 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.fsync == nil {
 		cfg.fsync = (*os.File).Sync
 	}
+	if cfg.available == nil {
+		cfg.available = availableBytes
+	}
+	if cfg.writeMark == nil {
+		cfg.writeMark = (*segmentFile).WriteAt
+	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, dc.Wrap(err, "block.open", cfg.Dir)
 	}
@@ -181,7 +190,7 @@ func (s *Store) NewID() file.BlockID {
 	return file.BlockID{Node: uint32(s.cfg.Node), Boot: s.boot, Seq: s.seq.Add(1)}
 }
 
-// Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. A block that is there already is left as it is.
+// Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. An intact copy is left as it is.
 // It returns when other calls can read the block; [Store.Sync] makes it durable. dc.NoSpace when the disk or the bound is full.
 func (s *Store) Put(id file.BlockID, ino file.Ino, data []byte) error {
 	return s.PutOwn(id, ino, data, file.Sum(0, data))
@@ -213,6 +222,12 @@ func (s *Store) PutBlock(b file.BlockPut) error {
 		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
 			len(data), maxBlock)
 	}
+	if _, listed := s.Size(id); listed && !replace { // after a crash the index may list a deleted block
+		err := s.Verify(id)
+		if replace = errors.Is(err, dc.Corrupt); !replace && !errors.Is(err, dc.NotFound) {
+			return err
+		}
+	}
 	h := header{
 		magic: magicLive, salt: s.salt, shape: shape{bytes: uint32(len(data))}, id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(), sums: sums,
 	}
@@ -222,9 +237,6 @@ func (s *Store) PutBlock(b file.BlockPut) error {
 		if small, table := compress(data, *buf); table != nil && s.markCompressed() {
 			data, h.table, h.compressed = small, table, uint32(len(small))
 		}
-	}
-	if !replace {
-		s.Info(id) // after a crash the index may list a deleted block, until its header is read
 	}
 	seg, err := s.reserve(op, &h, replace)
 	if err != nil || seg == nil {
@@ -286,10 +298,9 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 
 // settle notes how writing a record went.
 func (s *Store) settle(op string, h *header, seg *segment, err error, replace bool) error {
+	var exchangeErr error // the new record is in the index all the same
 	if err == nil && replace {
-		if err = s.exchange(h, seg); err != nil {
-			return err
-		}
+		exchangeErr = s.exchange(h, seg)
 	} else if err == nil && !s.enter(h, seg) {
 		// Two puts of one block at once, as when a writer passes a slow chain by. Nothing else would ever give the second's room back.
 		_ = s.erase(seg, h.place(), false) // the block is here, whatever comes of that
@@ -302,7 +313,7 @@ func (s *Store) settle(op string, h *header, seg *segment, err error, replace bo
 		s.freeAt = time.Time{}
 		return dc.Errorf(diskKind(err), op, h.id.String(), "%w", err)
 	}
-	return nil
+	return exchangeErr
 }
 
 // enter puts a record that has been written into the index, unless its block is there by now.

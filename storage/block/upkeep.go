@@ -41,9 +41,13 @@ func (s *Store) erase(seg *segment, p place, whole bool) error {
 	}
 	var dead [4]byte
 	putMagic(dead[:], magicDead)
-	_, err := seg.f.WriteAt(dead[:], p.offset())
-	if err == nil && p.room() > align {
+	_, err := s.cfg.writeMark(seg.f, dead[:], p.offset())
+	full := diskKind(err) == dc.NoSpace // a copy-on-write filesystem needs space for the mark
+	if (err == nil || full) && p.room() > align {
 		err = seg.f.punch(p.offset()+align, p.room()-align)
+		if err == nil && full {
+			_, err = s.cfg.writeMark(seg.f, dead[:], p.offset())
+		}
 	}
 	if errors.Is(err, os.ErrClosed) {
 		return nil // another deletion emptied the segment
