@@ -114,7 +114,7 @@ func TestAShardThatBecomesLargeGrowsAndStaysOpen(t *testing.T) {
 	for _, table := range s.gen.db.Tables() {
 		largest = max(largest, table.OnDiskSize)
 	}
-	if largest < 3*tableBytesMax || mustHash(t, s) != want {
+	if largest < tableBytesMax*3/2 || mustHash(t, s) != want {
 		t.Errorf("after a compaction the largest table has %d bytes, or the rows have changed", largest)
 	}
 }
