@@ -118,6 +118,7 @@ func openGeneration(path string, cfg *Config, open *sync.WaitGroup) (*generation
 	g := newGeneration(path, cfg, open)
 	rec, err := g.openFiles(cfg)
 	if err != nil {
+		g.suspicion.stop()
 		open.Done()
 		return nil, err
 	}

@@ -42,7 +42,7 @@ type incoming struct {
 
 // openIncoming opens what is left in a shard's directory, or nothing. It cuts off a torn end.
 // It calls reread after each frame.
-func openIncoming(dir string, h hooks, reread func(*incoming)) (*incoming, error) {
+func openIncoming(ctx context.Context, dir string, h hooks, reread func(*incoming)) (*incoming, error) {
 	in := &incoming{path: filepath.Join(dir, incomingFile), hooks: h}
 	var err error
 	if in.file, err = os.OpenFile(in.path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
@@ -55,6 +55,9 @@ func openIncoming(dir string, h hooks, reread func(*incoming)) (*incoming, error
 	in.adopt(sr)
 	good := sr.consumed
 	for {
+		if err := ctx.Err(); err != nil {
+			return nil, errors.Join(err, in.file.Close())
+		}
 		rows, done, err := sr.next()
 		if err != nil {
 			break

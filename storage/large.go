@@ -1,9 +1,11 @@
 package storage
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -16,9 +18,14 @@ import (
 const (
 	largeShardBytes = 1 * dc.GiB // of tables
 
-	// A state that is written whole gets about restoredTables tables. Badger builds up to 16 at a time in memory.
-	restoredTables        = 64
-	maxRestoredTableBytes = 32 * dc.MiB
+	// A state that is written whole gets about restoredTables tables.
+	restoredTables     = 64
+	maxLargeTableBytes = 32 * dc.MiB
+	// Badger builds up to tableBuilders tables at a time, each in twice its size of memory. They get a quarter of
+	// Config.MemoryBytes and of the free space.
+	tableBuilders      = 16
+	tableMemoryDivisor = 4 * 2 * tableBuilders
+	tableSpaceDivisor  = 4 * tableBuilders
 
 	// The row cache grows to these fractions of the tables and of Config.MemoryBytes, whichever is less.
 	cacheTablesDivisor = 256
@@ -43,27 +50,48 @@ func (g *generation) resize(cfg *Config, sizeBytes int64) {
 	g.cache.resize(max(cfg.CacheBytes, int(min(sizeBytes/cacheTablesDivisor, cfg.MemoryBytes/cacheMemoryDivisor))))
 }
 
-// options gives a large shard tables that double with each level in use. Those of the last level then have 16 MiB from
-// 1 GiB on, 32 MiB from 10 GiB, and 64 MiB from 100 GiB. Without compactors they all have one size, because flatten
-// empties the upper levels before it rewrites the last.
+// options gives a large shard larger tables. Without compactors, flatten may rewrite all of them.
 func (g *generation) options(cfg *Config, awake bool) badger.Options {
 	opt := badgerOptions(g.path, cfg, awake)
 	switch {
 	case !g.isLarge.Load():
 	case awake:
-		opt.BaseTableSize, opt.TableSizeMultiplier = tableBytesMax/2, 2
+		opt.BaseTableSize = cfg.largeTableBytes(cfg.freeBytes(g.path))
 	default:
-		opt.BaseTableSize = restoredTableBytes(uint64(g.sizeBytes.Load()))
+		opt.BaseTableSize = cfg.restoredTableBytes(g.path, g.sizeBytes.Load())
 	}
 	return opt
 }
 
-// outgrown tells whether the shard has become large since Badger was opened with compactors.
-func (g *generation) outgrown() bool { return g.isLarge.Load() && g.db.Opts().TableSizeMultiplier == 1 }
+// needsOtherTables tells whether a shard with compactors should write tables of at least twice or at most half the size.
+func (g *generation) needsOtherTables(cfg *Config) bool {
+	have, want := g.db.Opts().BaseTableSize, cfg.largeTableBytes(cfg.freeBytes(g.path))
+	return want <= have/2 || want >= 2*have && g.isLarge.Load() && !cfg.Full()
+}
 
-// restoredTableBytes is the size of the tables for a state of about sizeBytes.
-func restoredTableBytes(sizeBytes uint64) int64 {
-	return int64(min(max(sizeBytes/restoredTables, tableBytesMax), maxRestoredTableBytes))
+// largeTableBytes is the largest size of a table that the memory and the free space allow.
+func (c *Config) largeTableBytes(freeBytes int64) int64 {
+	size := min(maxLargeTableBytes, freeBytes/tableSpaceDivisor)
+	if c.MemoryBytes > 0 {
+		size = min(size, c.MemoryBytes/tableMemoryDivisor)
+	}
+	return max(size, tableBytesMax)
+}
+
+// restoredTableBytes is the size of the tables for a state of about sizeBytes that is to be written at path.
+func (c *Config) restoredTableBytes(path string, sizeBytes int64) int64 {
+	return min(max(sizeBytes/restoredTables, tableBytesMax), c.largeTableBytes(c.freeBytes(path)-sizeBytes))
+}
+
+// roomForTables is MakeRoom, which provides only for tables of the usual size, for so many tables of db. db may be nil.
+func (c *Config) roomForTables(db *badger.DB, tables int64) error {
+	if err := c.MakeRoom(); err != nil || db == nil {
+		return err
+	}
+	if opt := db.Opts(); opt.BaseTableSize > tableBytesMax && c.freeBytes(opt.Dir) < tables*opt.BaseTableSize {
+		return fmt.Errorf("%s: cannot write tables of %d MiB: %w", opt.Dir, opt.BaseTableSize/dc.MiB, syscall.ENOSPC)
+	}
+	return nil
 }
 
 // beginUnverified tells whether Badger may be opened without verifying all blocks, and records that it is.

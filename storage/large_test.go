@@ -8,6 +8,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -80,7 +82,10 @@ func FuzzTableEnd(f *testing.F) {
 
 func TestAShardThatBecomesLargeGrowsAndStaysOpen(t *testing.T) {
 	cfg := testConfig(t)
-	cfg.hooks.largeBytes, cfg.CacheBytes, cfg.MemoryBytes = 32*dc.MiB, dc.KiB, 4*dc.MiB
+	cfg.hooks.largeBytes, cfg.CacheBytes, cfg.MemoryBytes = 32*dc.MiB, dc.KiB, 2*dc.GiB
+	var free atomic.Int64
+	free.Store(100 * dc.GiB)
+	cfg.hooks.freeBytes = free.Load
 	s := mustOpen(t, t.TempDir(), cfg)
 	defer mustClose(t, s)
 	write := func(mebibytes int) {
@@ -89,11 +94,28 @@ func TestAShardThatBecomesLargeGrowsAndStaysOpen(t *testing.T) {
 			s.Apply([]Entry{entry(i, fmt.Sprintf("big k%d %d", i, 128*dc.KiB))})
 		}
 	}
-	write(56)
-	db := s.gen.db
-	if db.Opts().TableSizeMultiplier == 1 {
-		t.Error("its tables do not grow")
+	expectTables := func(want int64) {
+		t.Helper()
+		awaitGarbage(t, "the size of new tables does not change", func() bool {
+			s.apply.Lock()
+			defer s.apply.Unlock()
+			must(t, s.wrote(int(s.cfg.MemTableBytes)))
+			return s.gen.db.Opts().BaseTableSize == want
+		})
 	}
+	write(56)
+	expectTables(16 * dc.MiB) // limited by the memory
+	tight := s.cfg
+	tight.hooks.freeBytes = func() int64 { return 20 * dc.MiB }
+	if err := tight.roomForTables(s.gen.db, forcedMergeTables); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("large tables on a nearly full disk: %v", err)
+	}
+	free.Store(256 * dc.MiB)
+	expectTables(tableBytesMax)
+	free.Store(100 * dc.GiB)
+	expectTables(16 * dc.MiB)
+	db := s.gen.db
+	s.gen.resize(&s.cfg, 100*dc.GiB)
 	if got, want := 2*s.gen.cache.limit, int(cfg.MemoryBytes/cacheMemoryDivisor); got != want {
 		t.Errorf("the cache has %d bytes, want %d", got, want)
 	}
@@ -157,8 +179,8 @@ func TestATransferTellsItsTimeLeftAndItsStall(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 		}
-		if got := s.Transfer(); got.Index != 40 || got.Stalled < 3*time.Minute {
-			t.Errorf("after three minutes of failed attempts: %+v", got)
+		if got := s.Transfer(); got.Index != 40 || got.Stalled < 2*time.Minute {
+			t.Errorf("two minutes after the first rereading: %+v", got)
 		}
 	})
 	s := mustOpen(t, t.TempDir(), testConfig(t))
@@ -166,5 +188,38 @@ func TestATransferTellsItsTimeLeftAndItsStall(t *testing.T) {
 	must(t, s.Restore(t.Context(), 1, sending(stream)))
 	if got := s.Transfer(); got != (Transfer{}) {
 		t.Errorf("after the end: %+v", got)
+	}
+}
+
+func TestRepeatedWorkOfATransferCountsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p transferProgress
+		p.note(7, phaseReceiving, 500, 1000)
+		for _, want := range []time.Duration{0, time.Minute} {
+			time.Sleep(time.Minute)
+			if p.note(7, phaseRereading, 100, 1000); time.Since(p.advanced) != want {
+				t.Errorf("rereading: stalled for %v, want %v", time.Since(p.advanced), want)
+			}
+		}
+		for i, want := range []time.Duration{0, 2 * time.Minute} {
+			if p.note(dc.Index(8+i), phaseReceiving, 400, 1000); p.repeating() != want {
+				t.Errorf("restart %d: repeating for %v, want %v", i+1, p.repeating(), want)
+			}
+		}
+	})
+}
+
+func TestDamageInAHibernatedLargeShardLeavesAMark(t *testing.T) {
+	dir, cfg := twoTables(t), testConfig(t)
+	cfg.ShelveAfter = time.Hour
+	s := mustOpen(t, dir, cfg)
+	awaitGarbage(t, "it does not hibernate", func() bool { s.shelve(); return s.Stats().Shelved })
+	mustClose(t, s)
+	cfg.hooks.largeBytes = 1
+	s = mustOpen(t, dir, cfg)
+	defer mustClose(t, s)
+	s.gen.condemn(corrupt("", "found by a scrub"))
+	if !s.Stats().Shelved || len(filesLike(t, dir, "db-1/"+suspectFile)) != 1 {
+		t.Error("the shard is open, or has no mark")
 	}
 }

@@ -38,7 +38,7 @@ func (s *Shard) wrote(bytes int) error {
 	s.gen.resize(&s.cfg, sizeBytes)
 	if s.gen.awake {
 		z.schedule()
-		if s.gen.outgrown() && !s.cfg.Full() {
+		if s.gen.needsOtherTables(&s.cfg) && !hasCompactorWork(s.gen.db) {
 			if err := s.reopen(true, compactWait); err != nil {
 				return &Fault{err}
 			}

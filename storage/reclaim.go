@@ -27,12 +27,14 @@ type survey struct {
 }
 
 // freeBytes is the free space of the shard's disk, or zero if that is unknown.
-func (s *Shard) freeBytes() int64 {
-	if s.cfg.hooks.freeBytes != nil {
-		return s.cfg.hooks.freeBytes()
+func (s *Shard) freeBytes() int64 { return s.cfg.freeBytes(s.dir) }
+
+func (c *Config) freeBytes(path string) int64 {
+	if c.hooks.freeBytes != nil {
+		return c.hooks.freeBytes()
 	}
 	var disk unix.Statfs_t
-	if unix.Statfs(s.dir, &disk) != nil {
+	if unix.Statfs(path, &disk) != nil {
 		return 0
 	}
 	return int64(disk.Bavail) * int64(disk.Bsize)

@@ -21,6 +21,8 @@ const (
 	maxStrayTables = 10
 	// mergeSpaceBytes must be free for a merge to create another table, and more in proportion for a larger one.
 	mergeSpaceBytes = 8 * tableBytesMax
+	// forcedMergeTables must fit on the disk for a merge that cannot wait. The next start chooses smaller tables.
+	forcedMergeTables = 4
 )
 
 // refused is called by a merge that checkMerge has refused, after it created some tables. It pauses the merge.
@@ -60,7 +62,7 @@ func (l *badgerLog) awaitSpace() {
 		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
 	}
 	if l.cfg.MakeRoom != nil {
-		if err := l.cfg.MakeRoom(); err != nil {
+		if err := l.cfg.roomForTables(l.db.Load(), forcedMergeTables); err != nil {
 			l.cfg.Fatal(&Fault{err})
 		}
 	}

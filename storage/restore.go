@@ -72,7 +72,7 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 	if failed != nil {
 		return failed
 	}
-	in, err := openIncoming(s.dir, s.cfg.hooks, func(in *incoming) {
+	in, err := openIncoming(ctx, s.dir, s.cfg.hooks, func(in *incoming) {
 		s.transferred(in.mark.Index, phaseRereading, in.taken, in.size)
 	})
 	if err != nil {
@@ -212,7 +212,7 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 	if g, err = openGeneration(path, &s.cfg, &s.open); err != nil {
 		return nil, nil, err
 	}
-	closeNew := func() error { defer s.open.Done(); return g.db.Close() }
+	closeNew := func() error { defer s.open.Done(); g.suspicion.stop(); return g.db.Close() }
 	if l, err = g.load(s.machine); err != nil {
 		return nil, nil, errors.Join(err, closeNew())
 	}
@@ -224,7 +224,8 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 
 // fill loads the stream into a new Badger directory as sorted tables, without going through memtables, and checkpoints it.
 func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err error) {
-	db, err := openManaged(badgerOptions(path, &s.cfg, true).WithBaseTableSize(restoredTableBytes(sr.size)))
+	tableSize := s.cfg.restoredTableBytes(path, int64(sr.size))
+	db, err := openManaged(badgerOptions(path, &s.cfg, true).WithBaseTableSize(tableSize))
 	if err != nil {
 		return err
 	}
@@ -262,7 +263,7 @@ func (s *Shard) load(ctx context.Context, db *badger.DB, files *segment.Store, s
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := s.cfg.MakeRoom(); err != nil { // the stream has fitted on the disk, but its tables may not
+		if err := s.cfg.roomForTables(db, tableBuilders+1); err != nil { // the stream has fitted, but its tables may not
 			return err
 		}
 		rows, done, err := sr.next()

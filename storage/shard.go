@@ -21,7 +21,7 @@ type Config struct {
 	MemTableBytes int64
 	// CacheBytes is what hot rows may take in memory, about. Default 1 MiB.
 	CacheBytes int
-	// MemoryBytes, if set, is what the process may use. The row cache of a large shard then grows; see large.go.
+	// MemoryBytes, if set, is what the process may use. It limits a large shard's row cache and tables; see large.go.
 	MemoryBytes int64
 	// WriteAfter is how long the rows of applied entries may stay in memory before they go to Badger; see recent.go. A process that is killed goes on from
 	// what was written. Default: not at all.
@@ -264,6 +264,7 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 		}
 		s.gen = newGeneration(path, &s.cfg, &s.open)
 		s.gen.begin(rec)
+		s.gen.resize(&s.cfg, tableBytes(path))
 		s.applied, s.durable, s.clock = rec.mark(), rec.mark(), *rec.Clock
 		if s.incoming, err = leftIncoming(dir, rec.Index); err != nil {
 			return nil, dc.Wrap(err, "storage.open", dir)
@@ -281,6 +282,7 @@ func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 		s.incoming, err = leftIncoming(dir, g.durable.Index)
 	}
 	if err != nil {
+		g.suspicion.stop()
 		return nil, errors.Join(dc.Wrap(err, "storage.open", dir), g.db.Close())
 	}
 	s.mu.Lock()

@@ -14,6 +14,8 @@ type Transfer struct {
 	Index   dc.Index      // of the state that the shard has in part; 0 if it has nothing yet
 	Left    time.Duration // until all rows are received, or then until they are in place; 0 if it is not known
 	Stalled time.Duration // since it last got further than it had been
+	// Repeating is the time since it got further than with any earlier state, if it has begun again more than once.
+	Repeating time.Duration
 }
 
 // Transfer tells how the replacement of the state is getting on, also between two attempts.
@@ -27,7 +29,7 @@ func (s *Shard) Transfer() Transfer {
 	if s.receipt == nil && s.applied.Index != p.applied { // the log has made it unnecessary
 		return Transfer{}
 	}
-	return Transfer{Index: p.index, Left: p.left(), Stalled: time.Since(p.advanced)}
+	return Transfer{Index: p.index, Left: p.left(), Stalled: time.Since(p.advanced), Repeating: p.repeating()}
 }
 
 // A phase is a step of Restore that handles all rows.
@@ -45,6 +47,11 @@ type transferProgress struct {
 	applied  dc.Index // of the state that is being replaced
 	furthest uint64   // the most bytes received plus installed
 	advanced time.Time
+	reread   uint64 // the most bytes read again since furthest grew
+
+	restarts int    // with another state
+	best     uint64 // furthest, of all states
+	bestAt   time.Time
 
 	phase              phase
 	began              time.Time
@@ -58,15 +65,31 @@ func (p *transferProgress) note(index dc.Index, ph phase, done, total uint64) {
 		reached += total
 	}
 	if index != p.index {
+		if p.index != 0 {
+			p.restarts++
+		}
 		p.index, p.furthest = index, 0
 	}
 	if reached > p.furthest || p.advanced.IsZero() {
-		p.furthest, p.advanced = reached, now
+		p.furthest, p.advanced, p.reread = reached, now, 0
+	}
+	if ph == phaseRereading && done > p.reread {
+		p.reread, p.advanced = done, now
+	}
+	if reached > p.best || p.bestAt.IsZero() {
+		p.best, p.bestAt = reached, now
 	}
 	if ph != p.phase || done <= p.done {
 		p.phase, p.began, p.first = ph, now, done
 	}
 	p.done, p.total = done, total
+}
+
+func (p *transferProgress) repeating() time.Duration {
+	if p.restarts <= 1 {
+		return 0
+	}
+	return time.Since(p.bestAt)
 }
 
 func (p *transferProgress) left() time.Duration {
